@@ -34,7 +34,7 @@ from actors.startup.run_record import NotRunning
 from actors.startup.services import notify_ready
 from actors.startup.starting import listed_as_starting
 from actors.storage.stored_users import local_users_warning, users_reader
-from cluster.client.address import join_url, parse_url
+from cluster.client.address import join_address, join_url, parse_url
 from cluster.config import Config, directory_warning, kept_directory, load_config, read_yaml
 from cluster.coordinator.stalls import reason_to_give_up, stall_limit_s
 from cluster.errors import KittiwakeError
@@ -90,8 +90,9 @@ RAY_IS_GONE = (
 @click.option(
     "--fresh",
     is_flag=True,
-    help="Discard the state of an earlier cluster in the data directory, including durable sessions and retained "
-    "messages. Matched output, dead letters and recorded signals are kept.",
+    help="Discard the state of an earlier cluster in the data directory, including durable sessions, retained "
+    "messages and the conditions that were defined at run time. Matched output, dead letters and recorded signals "
+    "are kept.",
 )
 @click.option(
     "--detach",
@@ -235,7 +236,7 @@ def access_warnings(config: Config) -> list[str]:
         )
         lines.append(f"open to {everybody}; kittiwake user add closes it")
     else:
-        plain = [f"{port.host}:{port.port} ({key})" for key, port in public.items() if port.tls is None]
+        plain = [f"{join_address(port.host, port.port)} ({key})" for key, port in public.items() if port.tls is None]
         lines += [f"passwords and messages cross the network without TLS at {', '.join(plain)}"] if plain else []
     lines += [
         f"listener {one.label} accepts the TLS ciphers {one.ciphers}, which may lack forward secrecy"

@@ -83,6 +83,8 @@ def check(
         text, rule = read_subscription(filter)
         parsed = filter_in_context(text, context)
     except FilterError as error:
+        if filter.endswith((".yaml", ".yml")):
+            raise CommandFailure(f"this command checks a filter; write `kittiwake config check {filter}`") from error
         raise CommandFailure(show_filter_error(filter, error)) from error
     click.echo(f"filter:  {parsed.text}")
     click.echo("normal:  " + parsed.describe().replace("\n", "\n      or "))

@@ -118,12 +118,12 @@ def named_config(given: str, *, guarded: bool = True) -> Config:
             return cluster.config  # the file has been emptied, and the defaults would select another cluster
         return file_config(path, guarded=guarded)
     clusters = running()
-    if path.is_dir():
-        cluster = running_in(path, clusters)
-        if cluster is None:
-            raise click.BadParameter(f"{given} is a folder in which no cluster runs{these_run(clusters)}")
-        return cluster.config
     called = [one for one in clusters if one.run.name == given]
+    if path.is_dir():
+        if (cluster := running_in(path, clusters)) is not None:
+            return cluster.config
+        if not called:
+            raise click.BadParameter(f"{given} is a folder in which no cluster runs{these_run(clusters)}")
     if len(called) > 1:
         raise KittiwakeError(f"several clusters are called {given!r}{these_run(called)}")
     if not called and not path.exists():

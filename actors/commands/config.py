@@ -87,6 +87,7 @@ def check(file: str | None, reads_store: bool) -> None:
     """
     from actors.commands.config_warnings import config_warnings, retention_warnings, stamps_warnings
     from actors.commands.restart_notes import defined_conditions, restart_notes
+    from actors.commands.status import closed_mqtt_line
     from actors.edge.settings import load_edge_settings
     from actors.edge.site import LocalUplink
     from actors.lifecycle.reloading import check_files
@@ -112,7 +113,8 @@ def check(file: str | None, reads_store: bool) -> None:
     warnings += check_derived(settings.pipeline) + stamps_warnings(read_yaml(path)) + retention_warnings(settings)
     for warning in warnings + ([] if users is None else users_warnings(users, settings)):
         click.echo(f"warning: {warning}", err=True)
-    for line in (*describe_devices(settings), *restart_notes(settings, users, reads_store=reads_store)):
+    notes = restart_notes(settings, users, reads_store=reads_store)
+    for line in (*closed_mqtt_line(settings), *describe_devices(settings), *notes):
         click.echo(line, err=True)
     click.echo(f"{path} is valid" + (", but empty: it gives the default settings" if read_yaml(path) is None else ""))
 

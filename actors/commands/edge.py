@@ -81,7 +81,8 @@ def edge() -> None:
 @click.option(
     "--fresh",
     is_flag=True,
-    help="Discard the durable sessions and retained messages in the data directory. The outbox is kept.",
+    help="Discard the durable sessions, the retained messages and the conditions that were defined at run time. The "
+    "outbox is kept.",
 )
 @click.option("--upstream", "url", metavar="URL", help="The cluster to which readings are forwarded.")
 @click.option("--user", metavar="NAME", help="User name for the login upstream.")

@@ -17,6 +17,18 @@ from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
 
 _NOT_IN_EDGE = ("cryptography", "ray", "pyarrow", "pyroaring")  # modules that the extra `edge` does not install
 _SHOWN = 100  # characters of a filter shown around an error
+_INSTEAD: dict[str, dict[tuple[str, ...], str]] = {
+    "sub": {
+        ("--retained", "--retain"): "For the retained messages, write `--initial valid`.",
+        ("-t", "--topic"): "Write the topic in the filter, as in 'topic matches \"air/#\"'.",
+    },
+    "pub": {
+        ("--retained", "--retain", "-r"): "To retain a message, write `--valid-for`.",
+        ("-t", "--topic"): 'The topic is the attribute `topic`, as in \'{"topic": "air/28", "no2": 95}\'.',
+    },
+    **{name: {("--host",): "Set `client_port.host` in the configuration file."} for name in ("up", "edge")},
+}
+"""For each command, the advice for options that it lacks but users expect."""
 
 
 class Interrupted(Exception):
@@ -34,6 +46,9 @@ def friendly(ctx: click.Context) -> Iterator[None]:
     try:
         yield
     except click.UsageError as error:
+        for options, hint in _INSTEAD.get(ctx.invoked_subcommand or "", {}).items():
+            if isinstance(error, click.NoSuchOption) and error.option_name in options:
+                raise click.UsageError(f"{error.message.rstrip('.')}. {hint}", error.ctx) from error
         is_misplaced = getattr(error, "option_name", "") == "-c" or "unexpected extra argument" in error.message
         if is_misplaced and error.ctx and any("--config" in one.opts for one in error.ctx.command.params):
             hint = f"To name the configuration, write `{error.ctx.command_path} --config FILE`."

@@ -23,10 +23,11 @@ from actors.monitoring.status_text import copied_grid, grid_words
 from actors.monitoring.text_table import table
 from actors.startup.addresses import client_addresses, member_addresses
 from actors.storage.stored_users import local_users_warning
-from cluster.client.address import SCHEME, TLS_SCHEME
+from cluster.client.address import SCHEME, TLS_SCHEME, join_address, parse_address
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import broker_faults, faults_in, limit_findings, verdict_lines, warnings_in
+from cluster.helpers.loopback import is_loopback
 from cluster.helpers.quantities import duration_text, plural
 from cluster.messages.documents import ClusterStatus
 from cluster.rules.skips import REASONS
@@ -207,10 +208,18 @@ def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:
         addresses = [addresses[hosts.index(host)] for host in dict.fromkeys(hosts)]
     lines = [f"MQTT clients connect to {scheme}://{_first(addresses)}"] if addresses else []
     for listener in config.mqtt_listeners.values():
-        host = f"[{listener.host}]" if ":" in listener.host else listener.host
+        address = join_address(listener.host, listener.port)
         scheme = "mqtts" if listener.tls else "mqtt"
-        lines.append(f"MQTT clients connect to {scheme}://{host}:{listener.port} (listener {listener.label})")
-    return lines
+        lines.append(f"MQTT clients connect to {scheme}://{address} (listener {listener.label})")
+    return lines or closed_mqtt_line(config)
+
+
+def closed_mqtt_line(config: Config) -> list[str]:
+    """Return a line if MQTT is enabled but has no port, because it is never exposed to the network by default."""
+    mqtt = config.mqtt
+    if not mqtt.enabled or mqtt.port is not None or mqtt.listeners or is_loopback(config.client_port.host):
+        return []
+    return ["MQTT has no port, because client_port.host is not loopback: set mqtt.port, or mqtt.enabled: false"]
 
 
 def output_line(document: ClusterStatus, config: Config) -> list[str]:
@@ -242,7 +251,7 @@ def rules_line(document: ClusterStatus) -> list[str]:
 
 def _first(addresses: Sequence[str]) -> str:
     more = f" and {len(addresses) - ADDRESSES} more" if len(addresses) > ADDRESSES else ""
-    return ",".join(addresses[:ADDRESSES]) + more
+    return ",".join(join_address(*parse_address(one)) for one in addresses[:ADDRESSES]) + more
 
 
 def _coordinator_line(process: Mapping[str, Any]) -> str:

@@ -61,7 +61,7 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
     type=click.Choice(["none", "valid"]),
     default="none",
     show_default=True,
-    help="valid: start with the matching readings that were published with --valid-for and have not expired.",
+    help="valid: start with the matching retained messages, such as those published with --valid-for.",
 )
 @click.option(
     "--since",

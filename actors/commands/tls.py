@@ -100,8 +100,9 @@ def new(hosts: tuple[str, ...], lanes: bool, rsa: bool, directory: Path) -> None
         click.echo(f"in the broker's configuration:  {setting}\ncopy these three files to every machine", err=True)
         return
     url = f"kittiwakes://{f'[{hosts[0]}]' if ':' in hosts[0] else hosts[0]}:7400"
+    everywhere = '"*"' if any(":" in host for host in hosts) else "0.0.0.0"  # the latter is for IPv4 only
     click.echo(
-        f"in the broker's configuration:  client_port: {{host: 0.0.0.0, tls: {{certificate: {certificate}, "
+        f"in the broker's configuration:  client_port: {{host: {everywhere}, tls: {{certificate: {certificate}, "
         f"key: {key}}}}}\n"
         f"clients need ca.pem:            kittiwake sub --url {url} --ca ca.pem\n"
         f'                                connect("{url}", ca="ca.pem")',

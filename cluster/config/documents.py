@@ -23,6 +23,8 @@ Places = tuple[str | int, ...]
 
 CONFIG_BYTES = 1 << 20
 ERRORS_SHOWN = 20
+ALSO_CALLED = {"retained": ("valid",), "rules": ("conditions", "folding"), "alarms": ("conditions",)}
+"""The keys to suggest for the manual's terms that are no keys themselves."""
 _TEXT = {str, type(None)}
 
 T = TypeVar("T")
@@ -148,6 +150,8 @@ def _unknown_key(path: Places, section: Any) -> str:
     unknown, fields = str(path[-1]), fields_of(section)
     if path[:-1] == ("mqtt",) and unknown in ("host", "tls", "insecure"):
         return f"no such key (mqtt.port uses client_port.{unknown}, and each of mqtt.listeners has its own)"
+    if meant := [key for key in ALSO_CALLED.get(unknown, ()) if key in fields]:
+        return f"no such key (did you mean {' or '.join(meant)}?)"
     for key in () if len(path) == 1 or difflib.get_close_matches(unknown, fields) else fields:
         inside = choices_of(fields[key].type)
         inside += [Choice(get_args(one.kind)[0]) for one in inside if get_origin(one.kind) in (list, tuple)]

@@ -183,3 +183,13 @@ def test_a_filter_alone_needs_no_choice(start: Start) -> None:
     start("lab", 7500)
     start("roof", 7600)
     assert kittiwake("why", "a > 0", "-", stdin='{"a": 1}').exit_code == 0
+
+
+def test_a_folder_without_a_cluster_does_not_hide_a_name(
+    start: Start, asked: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    start("trial", 7500, "elsewhere")
+    (tmp_path / "trial").mkdir()
+    monkeypatch.chdir(tmp_path)
+    assert abort("--config", "trial").exit_code == 0
+    assert asked == ["elsewhere"]

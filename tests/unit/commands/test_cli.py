@@ -933,3 +933,21 @@ def test_status_shows_the_operation_that_runs() -> None:
     assert lines[1].startswith("operation 3 (matcher +2 +3 -1, exit point +1): running, 64 of at least 2730 key groups")
     assert len(lines) == 5
     assert describe(STATUS | {"operation": OPERATION}) == describe(STATUS)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "hint"),
+    [
+        ("sub --retained", "--initial valid"),
+        ("sub -t air/#", "topic matches"),
+        ("pub -t air/28", "the attribute `topic`"),
+        ("pub --retain", "--valid-for"),
+        ("up --host 0.0.0.0", "client_port.host"),
+        ("edge --host=0.0.0.0", "client_port.host"),
+        ("check etc/broker.yaml", "kittiwake config check etc/broker.yaml"),
+    ],
+)
+def test_a_likely_guess_gets_the_right_spelling(arguments: str, hint: str) -> None:
+    result = CliRunner().invoke(main, arguments.split())
+    assert result.exit_code != 0
+    assert hint in result.stderr

@@ -6,7 +6,9 @@ from click.testing import CliRunner
 
 from actors.cli import main
 from actors.commands.config_warnings import _of_quotas
-from cluster.config import Config
+from actors.commands.status import mqtt_line
+from cluster.config import Config, config_from, load_config
+from cluster.errors import ConfigError
 
 
 @pytest.mark.parametrize(
@@ -48,3 +50,36 @@ def test_a_policy_for_workers_conflicts_with_one_shared_process(tmp_path, placem
     (tmp_path / "p.yaml").write_text(CliRunner().invoke(main, ["config", "show", policy]).stdout)
     text = f"{{processes: {{placement: {placement}}}, autoscaler: p.yaml}}"
     assert ("warning: processes.placement" in checked(tmp_path, text)) == warns
+
+
+@pytest.mark.parametrize(
+    ("host", "mqtt", "is_closed"),
+    [
+        ("0.0.0.0", "{}", True),
+        ("127.0.0.1", "{}", False),
+        ("0.0.0.0", "{port: 0}", False),
+        ("0.0.0.0", "{enabled: false}", False),
+        ("0.0.0.0", "{listeners: [{port: 1884}]}", False),
+    ],
+)
+def test_mqtt_without_a_port_is_reported(tmp_path, host, mqtt, is_closed):
+    printed = checked(tmp_path, f"{{client_port: {{host: {host}, insecure: true}}, mqtt: {mqtt}}}")
+    assert ("MQTT has no port" in printed) == is_closed
+    assert ("MQTT has no port" in "".join(mqtt_line([], load_config(tmp_path / "c.yaml")))) == is_closed
+
+
+def test_an_ipv6_address_is_printed_in_brackets():
+    assert mqtt_line(["fd00:7::1:1883"], Config()) == ["MQTT clients connect to mqtt://[fd00:7::1]:1883"]
+
+
+@pytest.mark.parametrize("section", ["web", "ngsi"])
+def test_an_http_port_ignores_client_certificates(tmp_path, section):
+    CliRunner().invoke(main, ["tls", "new", "localhost", "--directory", str(tmp_path)])
+    text = f"{section}: {{tls: {{certificate: server.pem, key: server.key, client_ca: ca.pem}}}}"
+    assert f"warning: {section}.tls.client_ca: it is ignored" in checked(tmp_path, text)
+
+
+@pytest.mark.parametrize(("key", "meant"), [("retained", "valid"), ("rules", "conditions or folding")])
+def test_a_term_of_the_manual_leads_to_its_key(key, meant):
+    with pytest.raises(ConfigError, match=f"did you mean {meant}"):
+        config_from({key: {}})

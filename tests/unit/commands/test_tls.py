@@ -208,3 +208,8 @@ def test_a_script_that_leaves_only_the_authoritys_key_can_run_again(tmp_path, ar
     assert f"{ca}.key.2" in printed
     assert [(tmp_path / f"{ca}.key.{number}").read_text() for number in (1, 2)] == keys[:2]
     assert f"{ca}.pem is there already" in tls(tmp_path, "new", argument, code=1)
+
+
+@pytest.mark.parametrize(("address", "host"), [("192.0.2.7", "0.0.0.0"), ("2001:db8::7", '"*"')])
+def test_the_suggested_host_serves_the_address(tmp_path: Path, address: str, host: str) -> None:
+    assert f"{{host: {host}, " in kittiwake("tls", "new", address, "--directory", str(tmp_path)).stderr
