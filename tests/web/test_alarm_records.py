@@ -17,6 +17,7 @@ from cluster.client import connect
 from cluster.users.document import Role
 from cluster.users.permission import Permission
 from tests.support.brokers.edge import edge_broker
+from tests.support.clients.cli import without_name
 from tests.support.waiting import deadline
 from tests.web import fleet_site
 from tests.web.alarm_support import alarms_become, console_as, until
@@ -253,7 +254,7 @@ async def test_the_command_lists_acknowledges_and_mutes(tmp_path, monkeypatch):
         words = ["alarm", *words, "--config", str(fleet.broker.config.directory)]
         done = await asyncio.to_thread(CliRunner().invoke, main, words, catch_exceptions=False)
         assert done.exit_code == code, done.output
-        return done.output
+        return without_name(done.output)
 
     async with fleet_of(tmp_path, ONLY_WARM) as fleet:
         await fleet.boss.publish_many(truck(f"acme-{number}", 9) for number in range(110))
