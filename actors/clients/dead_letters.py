@@ -12,7 +12,7 @@ import msgspec
 from cluster.config import Config
 from cluster.config.sinks import SESSION_PREFIX, sink_of
 from cluster.wire.dead_letters import Letter, ResentLetter, pending_letters
-from cluster.wire.groups import group_name, group_of
+from cluster.wire.groups import MARK, group_name, group_of
 from cluster.wire.sink_queues import queues_of, sink_id_of
 
 if TYPE_CHECKING:
@@ -39,13 +39,26 @@ def letters_of(
         pending = set(lines)
         lines = [line for line in read_dead_letters(config, slot) if line in pending]
     for line in lines:
-        client_id = ""
-        with contextlib.suppress(msgspec.DecodeError):
-            client_id = msgspec.json.decode(line, type=Letter).client_id
-        group = group_of(client_id)
-        names = [one for one in (client_id, sink_id_of(client_id), sink_of(client_id), group, group_name(group)) if one]
-        if client in (None, *names) and sink in (None, sink_of(client_id)):
+        group = group_of(client_id := _client_id_of(line))
+        names = client_id, sink_id_of(client_id), sink_of(client_id), group, group_name(group), _owned_name(group)
+        if client in (None, *filter(None, names)) and sink in (None, sink_of(client_id)):
             yield line
+
+
+def groups_in(lines: list[bytes]) -> list[str]:
+    """Return the worker groups that have these letters, as `USER/NAME`."""
+    return sorted({_owned_name(group) for line in lines if (group := group_of(_client_id_of(line)))})
+
+
+def _owned_name(group: str) -> str:
+    return group.replace(MARK, "", 1)
+
+
+def _client_id_of(line: bytes) -> str:
+    try:
+        return msgspec.json.decode(line, type=Letter).client_id
+    except msgspec.DecodeError:
+        return ""
 
 
 def obstacles_in(outcomes: Counter[str]) -> list[str]:

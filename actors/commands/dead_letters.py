@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 import msgspec
 
-from actors.clients.dead_letters import letters_of, obstacles_in, resend_letters
+from actors.clients.dead_letters import groups_in, letters_of, obstacles_in, resend_letters
 from actors.commands.choosing import chosen_config
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option
@@ -65,7 +65,8 @@ def list_letters(client: str | None, config_path: str | None) -> None:
 def resend(client: str, config_path: str | None) -> None:
     """Append the dead letters of CLIENT, a client id, a sink or a worker group, to the queue of its durable session.
 
-    No other subscriber receives them, and the user's current permission applies. Exit code 1 if some remain.
+    Name a user's group as USER/NAME. No other subscriber receives them, and the user's current permission applies.
+    Exit code 1 if some remain.
 
     \b
     kittiwake dead-letters resend chat
@@ -74,6 +75,10 @@ def resend(client: str, config_path: str | None) -> None:
 
     config = chosen_config(config_path)
     lines = list(letters_of(config, None, client))
+    if len(groups := groups_in(lines)) > 1:
+        click.echo(f"warning: resending to each of {', '.join(groups)}; name one to select it", err=True)
+    elif not lines:
+        click.echo(f"warning: {client} has no dead letters; `kittiwake dead-letters list` shows all", err=True)
     outcomes = run(lambda _: resend_letters(open_admin(config), lines))
     click.echo(f"resent {plural(outcomes['resent'], 'dead letter')} of {client}")
     if obstacles := obstacles_in(outcomes):

@@ -66,23 +66,23 @@ def part_policy(buckets: int) -> StoredPolicy:
     return StoredPolicy(f"{_PART}{buckets:x}", blocks=True, part_buckets=buckets)
 
 
-def shared_policy(asked: str, role: str) -> StoredPolicy:
+def shared_policy(asked: str, scope: str) -> StoredPolicy:
     """Return the policy for a request of `shared(NAME)`.
 
-    The digest includes the user's role; otherwise any user could join a group and steal its publications.
+    The digest includes `Permission.group_scope`; otherwise any user could join a group and steal its publications.
     """
-    group, name = f"{SHARED_POLICY}{digest(f'{role} {asked}'):016x})", asked[len(SHARED_POLICY) : -1]
+    group, name = f"{SHARED_POLICY}{digest(f'{scope} {asked}'):016x})", asked[len(SHARED_POLICY) : -1]
     return parse_policy(f"{group} {name}" if len(name) <= NAME_LENGTH else group)
 
 
-def requested_policy(frame: Subscribe, role: str, limits: FilterLimits) -> tuple[Policy, StoredPolicy]:
+def requested_policy(frame: Subscribe, scope: str, limits: FilterLimits) -> tuple[Policy, StoredPolicy]:
     """Return the queue policy that a client requests, and the policy to store. Raises PolicyError."""
     asked = frame.policy
     if asked.startswith(SHARED_POLICY):
         name = asked[len(SHARED_POLICY) : -1]
         if len(name) > NAME_LENGTH and _key_in(name):  # the stored policy would lose the key
             raise PolicyError(f"a shared subscription with 'per' has at most {NAME_LENGTH} characters")
-        return policy_of(DROP_OLDEST), shared_policy(asked, role)
+        return policy_of(DROP_OLDEST), shared_policy(asked, scope)
     partition = partition_in(asked)
     if partition and (per := partition.per) and (len(per) > KEY_CHARACTERS or parse_key(per) is None):
         raise PolicyError(f"{per[:32]!r} is not a valid key for a partition")

@@ -136,6 +136,12 @@ class Permission:
             return self.receives
         return ALL if (tree := tree_of_normal(form)) is None else text_of(tree)
 
+    @property
+    def group_scope(self) -> str:
+        """What users need in common to share a `$share` group: the role, and the attributes that its `receive` uses."""
+        used = [(name, self.attributes.get(name)) for name in sorted(attributes_in(strings_in(self._template)))]
+        return f"{self.role}\0{used!r}" if used else self.role
+
     def common_form(self) -> NormalForm:
         """Return the role's receive filter with unfilled placeholders, which matches what all its users receive."""
         return _of_user(self._template, USER, CLIENT, unfilled(self._template))[1]

@@ -29,7 +29,7 @@ REMEMBERED = 50_000
 
 
 def follow_role(session: Session, number: int) -> None:
-    """Update a shared subscription's group after its user's role has changed.
+    """Update a shared subscription's group after its user's role or attributes have changed.
 
     The matchers are not notified. The stored policy lacks the group name if the name is too long or an earlier release
     stored it. A persistent MQTT session then still has the name in its filter text.
@@ -38,7 +38,7 @@ def follow_role(session: Session, number: int) -> None:
     group = held.policy.group
     if group is None or not (name := group.name or carried_text(held.filter)):
         return
-    policy = shared_policy(f"{SHARED_POLICY}{name})", session.permission.role)
+    policy = shared_policy(f"{SHARED_POLICY}{name})", session.permission.group_scope)
     if policy.group and policy.group.id == group.id:
         return
     if number in asked:

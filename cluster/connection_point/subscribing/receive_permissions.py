@@ -124,7 +124,7 @@ class ReceivePermissions:
             return  # the session is new
         if former is not None and former.receives == permission.receives:
             self._rule_runner.check_permission(session)
-            if former.role != permission.role and subscriptions.shared_any:
+            if subscriptions.shared_any and former.group_scope != permission.group_scope:
                 members = {number for number, held in subscriptions.held.items() if held.member}
                 subscriptions.outdated = members | subscriptions.outdated
                 self._schedule(session)

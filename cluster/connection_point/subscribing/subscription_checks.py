@@ -156,7 +156,7 @@ class SubscriptionChecks:
     def _accept(self, session: Session, frame: frames.Subscribe, parsed: ParsedSubscription) -> AcceptedSubscription:
         """Validate the queue policy, filter and rule for this session. Raises PolicyError or FilterError."""
         limits = self._receive_permissions.limits
-        policy, stored_policy = requested_policy(frame, session.permission.role, limits)
+        policy, stored_policy = requested_policy(frame, session.permission.group_scope, limits)
         if not frame.wakes and self._table.is_mqtt(session):
             # This subscription matches nothing. It only records that the client has asked for a source's wanted flag.
             parsed = ParsedSubscription(merges=0, filter=frame.filter, normal_form=encode_normal(NOTHING))
