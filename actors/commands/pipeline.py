@@ -223,7 +223,8 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
         "files that other programs wrote into these tables: until you run VACUUM",
         *(f"{one}, in the lake and in PostgreSQL: not erased" for one in sorted(unhandled)),
         "the matched output: " + (f"up to {duration_text(age_s * 1.25)}" if age_s else "no limit of age is set"),
-        "retained messages, queues of sessions, the web page's history: until they are replaced, delivered or expire",
+        "retained messages, queues of sessions, dead letters: until they are replaced, delivered or expire",
+        "the web page's history, whose hourly means never expire: until you delete it",
         "backups, sinks, linked brokers, subscribers, versions of an S3 bucket: until you delete them there",
         f"its name, in {ERASED}/ and the tables' state: always, to keep these readings out",
     ]

@@ -35,12 +35,12 @@ from actors.commands.user_import import PASSWORD_CHARACTERS, UserImport, made_id
 from actors.commands.user_list import show_users
 from actors.commands.user_table import read_user_table
 from actors.startup.run_files import running
-from actors.storage.stored_users import users_reader
+from actors.storage.stored_users import users_in_force, users_reader
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.quantities import plural
 from cluster.readings import TableOptions
-from cluster.users.document import User, UsersDocument, attribute_error, attribute_value
+from cluster.users.document import BAN, User, UsersDocument, attribute_error, attribute_value
 from cluster.users.editing import NEW_FILE, names_in, with_user, without_user
 from cluster.users.names import user_name_error
 from cluster.users.secrets import (
@@ -55,6 +55,10 @@ from cluster.users.secrets import (
 from cluster.users.template import AttributeValue
 
 FOREVER_S = 100 * 365 * 86_400
+REMAINS = (
+    "the retained messages, dead letters and stored readings of {} stay, also in the lake, the map's history and "
+    'backups; see "Erase a customer" in the manual'
+)
 
 password_option = click.option(
     "--password",
@@ -303,8 +307,19 @@ def rotate(name: str, keep_s: float, asks: bool, weak: bool, config_path: str | 
 @click.argument("name")
 @cluster_option
 def disable(name: str, config_path: str | None) -> None:
-    """Disable a user and close its connections. Its durable sessions keep queueing notifications."""
-    _change(_config(config_path), _edit_of(name, lambda one, _: replace(one, disabled=True)))
+    """Disable a user and close its connections. Its durable sessions keep queueing notifications.
+
+    NAME may also be a device that a certificate, a token or the hook admits. It then gets an entry that bans it.
+    """
+
+    def edit(text: str, source: str) -> str:
+        document = parse_users(text, source)
+        if name in document.users or not document.has_guests or user_name_error(name):
+            return with_user(text, name, replace(_user_in(document, name), disabled=True), source)
+        click.echo(f"{name} is not listed, so it gets an entry that bans the name", err=True)
+        return with_user(text, name, BAN, source)
+
+    _change(_config(config_path), edit)
 
 
 @user.command(short_help="Enable a disabled user.")
@@ -312,18 +327,29 @@ def disable(name: str, config_path: str | None) -> None:
 @cluster_option
 def enable(name: str, config_path: str | None) -> None:
     """Enable a disabled user. Its existing secrets work again."""
-    _change(_config(config_path), _edit_of(name, lambda one, _: replace(one, disabled=False)))
+
+    def edit(text: str, source: str) -> str:
+        if (one := _user_in(parse_users(text, source), name)) == BAN:
+            return without_user(text, name, source)
+        return with_user(text, name, replace(one, disabled=False), source)
+
+    _change(_config(config_path), edit)
 
 
 @user.command(short_help="Remove a user.")
 @click.argument("name")
 @cluster_option
 def remove(name: str, config_path: str | None) -> None:
-    """Remove a user, close its connections, and delete its durable sessions, conditions and NGSI subscriptions."""
+    """Remove a user, close its connections, and delete its durable sessions, conditions and NGSI subscriptions.
+
+    Its retained messages, dead letters and stored readings stay. NAME may also be missing from the users file already.
+    """
     config = _config(config_path)
 
     def edit(text: str, source: str) -> str:
         document = parse_users(text, source)
+        if name not in document.users and name in users_in_force(config, users_reader(config)).users:
+            return text
         _user_in(document, name)
         if len(document.users) == 1 and not document.has_guests:
             raise CommandFailure(
@@ -332,7 +358,8 @@ def remove(name: str, config_path: str | None) -> None:
             )
         return without_user(text, name, source)
 
-    _change(config, edit)
+    run(lambda _: change(config, edit, removed=name))
+    click.echo(REMAINS.format(name), err=True)
 
 
 @user.command(short_help="Change a user's role.")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import sys
 import time
 from collections.abc import Callable
@@ -18,6 +19,7 @@ from actors.commands.failures import CommandFailure
 from actors.startup.run_files import running
 from actors.startup.run_record import DEAD_S, has_coordinator, read_record
 from actors.storage.lease import read_lease
+from actors.storage.listed_users import ListedUsers
 from actors.storage.shared_store import open_store
 from actors.storage.stored_users import (
     SOURCE,
@@ -30,10 +32,11 @@ from actors.storage.stored_users import (
 from actors.storage.users_file import UsersReader, locked, write_users
 from cluster.admin import Admin
 from cluster.config import Config
-from cluster.errors import KittiwakeError
+from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.quantities import plural
 from cluster.users.document import UsersDocument, encode, users_from
 from cluster.users.editing import NEW_FILE
+from cluster.users.missing import follow, missing_warning
 from cluster.users.named_files import NamedFiles
 from cluster.users.names import INTERNAL_USER
 from cluster.users.permission import attribute_warnings, role_warnings
@@ -78,35 +81,54 @@ def adopt_users_file(config: Config) -> None:
             adopt_local_users(store, config, lambda line: click.echo(f"kittiwake: {line}", err=True))
 
 
-async def change(config: Config, edit: Edit, secret: str | None = None, user: str | None = None) -> None:
+async def change(
+    config: Config, edit: Edit, secret: str | None = None, user: str | None = None, removed: str | None = None
+) -> None:
     """Edit the users, send them to the cluster if it is running, and report where the change took effect.
 
     Args:
         secret: A new secret to print once its hash is saved.
         user: The user that `secret` belongs to.
+        removed: The user whose data are to be deleted at once, instead of after a day.
 
     Raises:
         KittiwakeError: The users were not changed.
         CommandFailure: The users were changed, but not every connection point has applied the change.
     """
     if config.store.url is None:
-        await _change_file(config, edit, secret)
+        await _change_file(config, edit, secret, removed)
         return
 
     def edited(stored: StoredUsers) -> StoredUsers:
         return replace(stored, text=edit(or_template(stored.text), SOURCE))
 
-    await change_stored(config, edited, secret, user)
+    await change_stored(config, edited, secret, user, removed)
 
 
 async def change_stored(
-    config: Config, edit: Callable[[StoredUsers], StoredUsers], secret: str | None = None, user: str | None = None
+    config: Config,
+    edit: Callable[[StoredUsers], StoredUsers],
+    secret: str | None = None,
+    user: str | None = None,
+    removed: str | None = None,
 ) -> None:
     """Edit the users in the store, and send them to the cluster if it is running. `change` describes the arguments."""
 
+    warnings: list[str] = []
+
     def validated(before: StoredUsers) -> StoredUsers:
         after = edit(before)
-        after.parse()
+        document, now_ms = after.parse()[0], time.time_ns() // 1_000_000
+        listed = dict(before.listed)
+        if before.revision and not listed:  # an earlier release, or a start, has stored them
+            with contextlib.suppress(ConfigError):
+                listed = follow({}, before.parse()[0], now_ms)[0]
+        listed = {name: one for name, one in listed.items() if name != removed}
+        after = replace(after, listed=before.listed)
+        if after == before and removed is None:
+            return before
+        after = replace(after, listed=follow(listed, document, now_ms)[0])
+        warnings[:] = missing_warning(listed, after.listed)
         return after
 
     admin = admin_for(config)
@@ -124,7 +146,8 @@ async def change_stored(
         if secret is not None and user is not None and user == config.web.user:
             store.documents.put(WEB_SECRET, secret.encode())
     document, damage = stored.parse()
-    _warn(damage, document)
+    _warn([*damage, *warnings], document)
+    document = stored.in_force(document)
     if admin is None:
         elsewhere = ", or within seconds if it runs on another machine" * is_elsewhere
         click.echo(f"written to the store; it takes effect when the cluster starts{elsewhere}", err=True)
@@ -136,7 +159,7 @@ async def change_stored(
     await _in_force(admin, state)
 
 
-async def _change_file(config: Config, edit: Edit, secret: str | None) -> None:
+async def _change_file(config: Config, edit: Edit, secret: str | None, removed: str | None) -> None:
     path = config.users_file
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     admin = admin_for(config)
@@ -144,9 +167,11 @@ async def _change_file(config: Config, edit: Edit, secret: str | None) -> None:
         reader = UsersReader(path)
         after = edit(or_template(reader.text()), str(path))
         document = await asyncio.to_thread(reader.read, after)
+        in_force, warnings = ListedUsers(config).update(document, removed)  # first, for those who watch the file
         write_users(path, after)
         reader.save()
-        _warn(reader.damage, document)
+        _warn([*reader.damage, *warnings], document)
+        document = in_force
         _show(secret)
         if admin is None:
             click.echo(f"written to {path}; it takes effect when the cluster starts", err=True)

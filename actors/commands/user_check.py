@@ -22,7 +22,7 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.printer import text_of
 from cluster.messages import Definition
 from cluster.rules.subscription import read_subscription
-from cluster.users.document import User, UsersDocument
+from cluster.users.document import BAN, User, UsersDocument
 from cluster.users.permission import Permission, permission_in
 from cluster.users.result_grants import asked_names
 from cluster.users.template import CLIENT
@@ -51,10 +51,10 @@ def verdicts(
     Raises:
         CommandFailure: A reading or the filter is invalid.
     """
+    checks = [PermissionCheck(False, f"no: {name} is disabled")] if user.disabled else []
+    if user == BAN:
+        return checks
     permission = permission_in(document, name, user.role, client or CLIENT)
-    checks = []
-    if user.disabled:
-        checks.append(PermissionCheck(False, f"no: {name} is disabled"))
     if publish is not None:
         checks.append(_publishes(permission, _packed(publish, "--publish", config), config))
     if receive is not None:

@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
+import time
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
@@ -32,6 +34,7 @@ from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.installation import import_own
 from cluster.users.document import encode
+from cluster.users.missing import next_end_ms
 
 T = TypeVar("T")
 
@@ -87,6 +90,7 @@ class ClusterServices:
         # With one thread, the call of a cancelled task cannot reopen the connection after `close`.
         self._thread = ThreadPoolExecutor(1, "services")
         self._users_digest: bytes | None = b""  # matches neither a document nor its absence
+        self._users_end_ms = math.inf  # when a missing user's day ends
         self._is_recorded = False  # whether the store has this coordinator's run record (`startup/run_record.py`)
         self._ray_query: asyncio.Future[dict[str, Any]] | None = None
         self._stopping: asyncio.Task[None] | None = None
@@ -128,21 +132,21 @@ class ClusterServices:
 
     async def _send_users(self) -> None:
         digest = await self._in_thread(self._store.digest, USERS)
-        if digest == self._users_digest:
+        if digest == self._users_digest and time.time() * 1000 < self._users_end_ms:
             return
         stored = decode_users(await self._in_thread(self._store.documents.get, USERS))
-        encoded, damage = b"", list[str]()
+        encoded, damage, now_ms = b"", list[str](), time.time_ns() // 1_000_000
         try:
             if stored.revision:
                 document, damage = await self._in_thread(stored.parse)
-                encoded = encode(document)
+                encoded = encode(stored.in_force(document))
                 for warning in users_warnings(document, self._config):
                     log.warning("%s: %s", SOURCE, warning)
         except ConfigError as error:
             await self._admin.users(failed=str(error))
         else:
             await self._admin.users(encoded, failed="\n".join(damage), revision=stored.revision)
-        self._users_digest = digest
+        self._users_digest, self._users_end_ms = digest, next_end_ms(stored.listed, now_ms)
 
     async def _keep_record(self) -> None:
         """Write the run record once, and start the shutdown when `kittiwake stop` requests it."""

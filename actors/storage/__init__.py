@@ -34,6 +34,7 @@ store_disk            the matched output's write-ahead files as rows in PostgreS
 output_import         copies a local matched output to the store and object storage
 recording             the autoscaler's recorded signals
 users_file            reads, writes and watches users.yaml
+listed_users          remembers whom the users file has listed
 stored_users          keeps users.yaml in the store
 shared_store          the documents that all machines share through the store
 ngsi_key              the key with which the NGSI server encrypts its subscriptions

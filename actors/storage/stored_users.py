@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import functools
 import hashlib
+import time
 from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
 
 from actors.storage.database import StoreError
+from actors.storage.listed_users import ListedUsers
 from actors.storage.shared_store import SharedStore, open_store, read_document
 from actors.storage.users_file import UsersReader, check_may_be_open
 from cluster.config import Config
 from cluster.errors import ConfigError
 from cluster.users.document import UsersDocument, users_from
+from cluster.users.missing import Listed, follow
 from cluster.users.named_files import NamedFiles
 
 USERS = "users"
@@ -35,11 +38,17 @@ class StoredUsers(msgspec.Struct, frozen=True):
     """The contents of the referenced files, as in `NamedFiles.last_good`."""
     applied: list[str] = []
     """The hashes of the local users files that were copied to the store."""
+    listed: dict[str, Listed] = {}
+    """Whom the text has listed so far (`cluster/users/missing.py`)."""
 
     def parse(self) -> tuple[UsersDocument, list[str]]:
         """Return the users, and a message for each referenced file that the store lacks. Raises ConfigError."""
         named = NamedFiles(dict(self.files), is_strict=False, reads_files=False)
         return users_from(self.text.encode(), SOURCE, Path(), named), named.damage
+
+    def in_force(self, document: UsersDocument) -> UsersDocument:
+        """Return the result of `parse` with the users who have been missing for less than a day."""
+        return follow(self.listed, document, time.time_ns() // 1_000_000)[1]
 
     def with_file(self, path: Path, text: str) -> tuple[StoredUsers, list[str]]:
         """Return these users replaced by `text`, which was read from `path`, and the warnings about referenced files.
@@ -153,6 +162,7 @@ class StoredUsersReader:
     def __init__(self, config: Config, fetch: Callable[[Config, str], bytes | None] = read_document) -> None:
         self._fetch = functools.partial(fetch, config, USERS)
         self._content: bytes | None = None
+        self.listed: dict[str, Listed] = {}
         self.damage: list[str] = []
 
     @property
@@ -170,8 +180,16 @@ class StoredUsersReader:
         self._content = self._fetch()
         if self._content is None:
             raise ConfigError("the store has no users")
-        document, self.damage = decode_users(self._content).parse()
+        stored = decode_users(self._content)
+        (document, self.damage), self.listed = stored.parse(), stored.listed
         return document
+
+
+def users_in_force(config: Config, reader: UsersReader | StoredUsersReader) -> UsersDocument:
+    """Read the users as the cluster has them, which includes those who have been missing for less than a day."""
+    document = reader.read()
+    listed = reader.listed if isinstance(reader, StoredUsersReader) else ListedUsers(config).read()
+    return follow(listed, document, time.time_ns() // 1_000_000)[1]
 
 
 def users_reader(

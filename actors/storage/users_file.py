@@ -21,6 +21,7 @@ from pathlib import Path
 
 import msgspec
 
+from actors.storage.listed_users import ListedUsers
 from actors.storage.locks import UNSUPPORTED
 from cluster.admin import Admin
 from cluster.config import Config
@@ -105,6 +106,7 @@ class UsersFile:
         self._path = config.users_file
         self._say = say
         self._reader = UsersReader(self._path)
+        self._listed = ListedUsers(config)
         self._version: int | None = None  # the coordinator's version of the users after the last send
         self._error = ""  # the current error in the file or in those that it references
         self._is_file_invalid = False  # whether that error kept the file from being sent
@@ -155,7 +157,7 @@ class UsersFile:
             return  # there are no users
         state = await admin.users()
         is_in_sync = state["version"] == self._version and state["failed"] == self._error
-        if not is_in_sync or self._must_resend or self._reader.has_changed:
+        if not is_in_sync or self._must_resend or self._reader.has_changed or self._listed.is_due:
             await self._send(admin)
 
     async def _send(self, admin: Admin) -> None:
@@ -172,6 +174,9 @@ class UsersFile:
                 self._reader.save()
                 self._warn(document)
                 self._report("\n".join(self._reader.damage))
+                document, warnings = await asyncio.to_thread(self._listed.update, document)
+                for warning in warnings:
+                    self._say(f"{self._path}: {warning}")
                 state = await admin.users(encode(document), failed=self._error)
                 if self._version is not None and state["version"] != self._version:
                     self._say(f"{self._path} has changed, and its users are now in effect")

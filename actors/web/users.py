@@ -15,7 +15,7 @@ from actors.clients.admin_client import open_admin
 from actors.runtime.authenticating import ask_directory
 from actors.storage.database import StoreError
 from actors.storage.shared_store import cached_document
-from actors.storage.stored_users import users_reader
+from actors.storage.stored_users import users_in_force, users_reader
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.messages import Users
@@ -78,7 +78,7 @@ class KnownUsers:
             try:
                 if (self._expected or self._reader.exists) and (self._reader.has_changed or now_s > self._again_s):
                     self._again_s = now_s + AGAIN_S
-                    self._install(await asyncio.to_thread(self._reader.read))
+                    self._install(await asyncio.to_thread(users_in_force, self._config, self._reader))
                 elif self._is_locked_out and not self._expected and not self._reader.exists:
                     self._gate.install(Users(0, b""))  # the store responds again, and has no users
                     self._is_locked_out = self.are_unknown = False

@@ -14,6 +14,7 @@ result_grants      the condition results that a role's `receive` grants
 budgets            rate limits for publishing and for failed logins
 usage              a user's current resource usage
 named_files        fallback to the last good token keys and CA certificates
+missing            keeps a user who has vanished from the file as disabled for a day
 weak_logins        warnings about anonymous users and weak passwords
 gate               login decisions
 editing            comment-preserving edits of the users file

@@ -181,6 +181,10 @@ class User(Settings, frozen=True, omit_defaults=True):
         return not self.listeners or listener in self.listeners
 
 
+BAN = User("", disabled=True)
+"""The entry that locks out a guest. It alone needs no role."""
+
+
 class Certificates(Settings, frozen=True, omit_defaults=True):
     """Lets clients that are not in the users file log in with a valid certificate.
 
@@ -203,6 +207,8 @@ class UsersDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     tokens: Tokens | None = None
     hook: Hook | None = None
     certificates: Certificates | None = None
+    had_guests: bool = False
+    """Whether the last section that admits guests has been missing for less than a day (`missing.py`)."""
 
     @property
     def has_guests(self) -> bool:
@@ -216,7 +222,7 @@ class UsersDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
         """
         entry = self.users.get(name)
         if entry is None:
-            return bool(identity) or not self.has_guests
+            return bool(identity) or not (self.has_guests or self.had_guests)
         return entry.id not in ("", identity)
 
 
@@ -421,7 +427,7 @@ def _contradictions(file: _File, roles: Mapping[str, Role], users: Mapping[str, 
     certificates: dict[str, str] = {}
     anonymous: dict[str, User] = {}
     for name, user in users.items():
-        if user.role not in (file.roles or {}):
+        if user.role not in (file.roles or {}) and user != BAN:
             near = difflib.get_close_matches(user.role, roles, 1)
             yield ("users", name, "role"), f"no role {user.role!r}" + (f" (did you mean {near[0]}?)" if near else "")
         if user.certificate is not None:

@@ -1,0 +1,52 @@
+"""Remembers in the data directory whom the users file has listed (`cluster/users/missing.py`)."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+
+import msgspec
+
+from cluster.config import Config
+from cluster.helpers.files import replace_file
+from cluster.users.document import UsersDocument
+from cluster.users.missing import Listed, Memory, follow, missing_warning, next_end_ms
+
+LISTED_FILE = "users.listed"
+
+log = logging.getLogger("kittiwake")
+
+
+class ListedUsers:
+    def __init__(self, config: Config) -> None:
+        self._path = config.directory / LISTED_FILE
+        self._unsaved: Memory | None = None
+        self._end_ms = math.inf
+
+    @property
+    def is_due(self) -> bool:
+        """Whether a missing user's day has ended since the last `update`."""
+        return time.time() * 1000 > self._end_ms
+
+    def read(self) -> Memory:
+        try:
+            return self._unsaved or msgspec.msgpack.decode(self._path.read_bytes(), type=dict[str, Listed])
+        except (OSError, msgspec.DecodeError):
+            return {}
+
+    def update(self, document: UsersDocument, removed: str | None = None) -> tuple[UsersDocument, list[str]]:
+        """Record a version of the users file, whose lock the caller holds. Return the users in force, and warnings."""
+        saved = self.read()
+        before = {name: one for name, one in saved.items() if name != removed}
+        now_ms = time.time_ns() // 1_000_000
+        after, in_force = follow(before, document, now_ms)
+        self._end_ms = next_end_ms(after, now_ms)
+        if (after != saved or self._unsaved) and self._path.parent.exists():  # otherwise no user has any data
+            try:
+                replace_file(self._path, msgspec.msgpack.encode(after), keeps_owner=True)
+                self._unsaved = None
+            except OSError as error:
+                log.warning("%s: %s; until it can be written, only this process knows it", self._path, error.strerror)
+                self._unsaved = after
+        return in_force, missing_warning(before, after)

@@ -1,0 +1,101 @@
+"""Treats a user who has vanished from the users file as disabled for a day, so that a slip deletes nothing.
+
+The reader of the file remembers whom it has listed. From that and the file, `follow` derives the users in force:
+
+    the user is                                 in force                    its queues and conditions
+    -----------------------------------------   -------------------------   ------------------------------
+    missing for less than a day                 disabled                    are kept
+    back with its id, or one of its logins      as in the file              are its own again
+    back without an id, and with other logins   with an id that is made up  are deleted, as for any new id
+    missing for longer, or forgotten            absent                      are deleted
+
+`kittiwake user remove` makes the reader forget a user.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from hashlib import sha256
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.users.document import User, UsersDocument
+
+KEPT_MS = 86_400_000
+GUESTS = ""
+"""Stands for all users whom `tokens`, `hook` or `certificates` admits. They are missing if these sections are."""
+
+
+class Listed(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What is remembered of an entry of the users file."""
+
+    id: str
+    logins: tuple[str, ...]
+    """The digests of its secrets and its certificate's name."""
+    missing_ms: int | None = None  # since when, in Unix milliseconds
+    given_id: str = ""  # the id that was made up for it
+
+
+Memory = Mapping[str, Listed]
+
+
+def follow(memory: Memory, document: UsersDocument, now_ms: int) -> tuple[dict[str, Listed], UsersDocument]:
+    """Return the memory after reading a users file, and the users in force."""
+    after, users = {}, dict(document.users)
+    for name, user in document.users.items():
+        former, logins = memory.get(name), _logins(user)
+        given_id = "" if former is None or user.id else former.given_id
+        if former is not None and former.missing_ms is not None and not user.id and not {*logins} & {*former.logins}:
+            given_id = _digest(f"{former.missing_ms} {logins}")
+        if given_id:
+            users[name] = replace(user, id=given_id)
+        if users[name].identity:  # any other entry only restricts a guest, whose state does not depend on it
+            after[name] = Listed(user.id, logins, None, given_id)
+    if document.has_guests:
+        after[GUESTS] = Listed("", ())
+    for name in sorted(memory.keys() - users.keys() - after.keys()):
+        former = memory[name]
+        since_ms = now_ms if former.missing_ms is None else former.missing_ms
+        if now_ms < since_ms + KEPT_MS:
+            after[name] = replace(former, missing_ms=since_ms)
+            users[name] = User("", disabled=True, id=former.id or former.given_id)
+    had_guests = users.pop(GUESTS, None) is not None
+    return after, replace(document, users=users, had_guests=had_guests)
+
+
+def missing_in(memory: Memory) -> list[str]:
+    return [name for name, one in memory.items() if one.missing_ms is not None]
+
+
+def next_end_ms(memory: Memory, now_ms: int) -> float:
+    """Return when the users in force change by themselves, in Unix milliseconds."""
+    ends_ms = (one.missing_ms + KEPT_MS for one in memory.values() if one.missing_ms is not None)
+    return min((one for one in ends_ms if one > now_ms), default=float("inf"))
+
+
+def missing_warning(before: Memory, after: Memory) -> list[str]:
+    """Return a warning if users have gone missing, and one if the day of others has ended."""
+    were, are = missing_in(before), missing_in(after)
+    news = {
+        "missing, so without access; queues and conditions are kept for a day, or until `kittiwake user remove`": (
+            {*are} - {*were}
+        ),
+        "missing for a day, so queues and conditions are deleted": {*were} - after.keys(),
+    }
+    return [f"{_named(sorted(names))}: {text}" for text, names in news.items() if names]
+
+
+def _named(names: list[str]) -> str:
+    return ", ".join(repr(one) if one else "the users who are not listed" for one in names[:5]) + (
+        f" and {len(names) - 5:,} more" if len(names) > 5 else ""
+    )
+
+
+def _logins(user: User) -> tuple[str, ...]:
+    secrets = (text.partition(" ")[0] for text in user.secrets)  # without the expiry
+    return tuple(map(_digest, filter(None, (*secrets, user.certificate, "anonymous" * bool(user.anonymous)))))
+
+
+def _digest(text: str) -> str:
+    return sha256(text.encode()).hexdigest()[:16]
