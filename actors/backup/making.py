@@ -24,6 +24,7 @@ from actors.startup.owners import OWNER_FILE
 from actors.storage.commit_records import read_record
 from actors.storage.damage import plain_files, read_checked
 from actors.storage.database import DamagedFile
+from actors.storage.listed_users import LISTED_FILE
 from actors.storage.ngsi_key import NGSI_KEY
 from actors.storage.session_store import empty_log, session_files
 from actors.storage.start_check import check_copies, database_records
@@ -122,7 +123,7 @@ def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, fol
         output.finish()
     # Sorting puts each file of dead letters before its rotated predecessor. An unfinished last line is cut off.
     letters = sorted(path for path in plain_files(directory) if ".jsonl" in path.name)
-    for path in (*letters, *(directory / name for name in SMALL_FILES)):
+    for path in (*letters, *(directory / name for name in (*SMALL_FILES, LISTED_FILE))):
         if (content := read_checked(path, is_owner=False)) is not None:
             archive.add(path.name, [content[: content.rfind(b"\n") + 1] if path in letters else content])
         elif read_record(path):

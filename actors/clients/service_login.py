@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from actors.clients.admin_client import read_status, run_file_of
-from actors.listener.certificate_files import certificates_in, hosts_of
+from actors.listener.der import blocks_in, hosts_of
 from actors.startup.addresses import member_addresses
 from actors.startup.run_files import read_run_file
 from actors.storage.shared_store import cached_document
@@ -220,7 +220,7 @@ def _own_certificates(path: str) -> list[bytes]:
     """
     known = _known_certificates.setdefault(path, [])
     with contextlib.suppress(OSError, ValueError, IndexError):  # the file is being replaced
-        newest = certificates_in(Path(path).read_text(encoding="ascii", errors="ignore"))[0]
+        newest = blocks_in(Path(path).read_text(encoding="ascii", errors="ignore"))[0]
         if newest not in known[:1]:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=newest)  # raises if it is corrupt
             known[:] = [newest, *known[:1]]

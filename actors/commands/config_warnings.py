@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from actors.clients.admin_client import open_admin
+from actors.listener.certificate_files import read_trust
 from actors.process.extras import missing_extra
 from cluster.conditions.recipients import sink_hints
 from cluster.config import ClientLimits, Config
@@ -36,6 +37,7 @@ def config_warnings(site: LocalUplink, defined: Collection[str] = ()) -> list[st
     config = site.config
     found = (*_of_filters(site, defined), *_of_pipeline(config), *_of_extras(config), *_of_open_files(config))
     found += (*_of_memory(config), *_of_quotas(config), *_of_placement(config), *_of_http_tls(config))
+    found += (*_of_client_trust(config),)
     return [f"{key}: {warning}" for key, warning in found]
 
 
@@ -70,6 +72,14 @@ def stamps_warnings(document: Any) -> list[str]:
         for name, table in tables.items()
         if table and table.get("every") and "stamps" not in table
     ]
+
+
+def _of_client_trust(config: Config) -> Iterator[tuple[str, str]]:
+    for key, port in config.ports.items():
+        with contextlib.suppress(KittiwakeError):  # an unusable file is an error, or on another machine
+            for text in read_trust(port.tls, f"{key}.tls").lockouts() if port.tls else ():
+                setting, _, cause = text.partition(": ")
+                yield setting, f"{cause}, so its clients cannot connect"
 
 
 def _of_placement(config: Config) -> Iterator[tuple[str, str]]:

@@ -18,6 +18,8 @@ tls_socket         TLS for one connection
 handshakes         the thread that runs TLS handshakes
 tls_contexts       chooses each client's key exchange, and keeps the keys of session tickets
 certificate_files  loads and reloads the server certificate
+client_trust       the clients' authorities and revocation lists: who is revoked, and who is locked out
+der                reads fields of certificates and revocation lists
 gathering          batches small messages from many clients
 backlog            lets the clients of an overloaded process take turns
 polling            reads the sockets of mostly idle devices once per batch

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import ipaddress
 import logging
 import math
 import os
@@ -15,9 +14,12 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import NamedTuple
 
+from actors.listener.client_trust import ClientTrust
+from actors.listener.der import Certificate, blocks_in
 from actors.listener.tls_contexts import TlsContexts
 from cluster.config import ListeningPort, MqttListener, TlsFiles
 from cluster.errors import ConfigError
+from cluster.messages import TrustChanged
 from cluster.wire.codec import ALPN
 
 WEB = ("http/1.1", "h2", "http/1.0")
@@ -27,9 +29,8 @@ A WebSocket needs HTTP/1.1, and Firefox offers `h2` as well. Without the other t
 would look like a client without ALPN.
 """
 
-_ALTERNATIVE_NAMES = bytes.fromhex("551d11")
-"""The object identifier of the extension subjectAltName."""
-_VERSION, _EXTENSIONS, _UTC_TIME, _DNS_NAME, _IP_ADDRESS = 0xA0, 0xA3, 0x17, 0x82, 0x87  # DER tags (RFC 5280)
+WARNING_S = 86_400
+"""How long before the clients of an authority are locked out the log warns of it."""
 
 log = logging.getLogger("kittiwake")
 
@@ -76,8 +77,11 @@ class CertificateFiles:
         self._stamps = self._read_stamps()
         self._retry_s = math.inf  # when to read unchanged files again, in Unix seconds
         self.is_loaded = True
+        self.trust = ClientTrust(None, setting)
+        self.on_trust: Callable[[TrustChanged], None] = lambda _: None
+        self._warned_end_s = math.inf  # the `ClientTrust.end_s` of which the log has warned
         try:
-            self.contexts, self._ends_s = self._load()
+            self.contexts, self._ends_s, self.trust = self._load()
         except ConfigError as error:
             if not is_replacement:
                 raise
@@ -87,10 +91,11 @@ class CertificateFiles:
         else:
             self._warn()
 
-    def _load(self) -> tuple[TlsContexts, float]:
+    def _load(self) -> tuple[TlsContexts, float, ClientTrust]:
         read = partial(read_certificate, self._files, self.setting, self._options)
         context, ends_s = read()
-        return TlsContexts(context, lambda: read()[0], self._secret, resumes=self._files.tickets), ends_s
+        contexts = TlsContexts(context, lambda: read()[0], self._secret, resumes=self._files.tickets)
+        return contexts, ends_s, read_trust(self._files, self.setting)
 
     @property
     def context(self) -> ssl.SSLContext:
@@ -102,6 +107,7 @@ class CertificateFiles:
 
     def refresh(self) -> None:
         """Reload the files if they have changed. If they are unusable, log once and keep the old certificate."""
+        self._warn_of_lockout()
         if (files := self._configured() or self._files) != self._files:
             self._files, self._stamps = files, ()
         stamps = self._read_stamps()
@@ -114,17 +120,27 @@ class CertificateFiles:
                 if (start_s := _validity_of(self._files.certificate)[0]) > time.time():
                     self._retry_s = start_s
                 check_dates(self._files.certificate, self.setting)
-            self.contexts, self._ends_s = loaded
+            self.contexts, self._ends_s, self.trust = loaded
         except (ConfigError, OSError, ValueError) as error:
             log.error("%s%s", error, "; the previous certificate stays in use" if self.is_loaded else "")
         else:
             self.is_loaded = True
-            log.info("now serving the new certificate %s", self._files.certificate)
+            paths = self._files.certificate, self._files.client_ca, self._files.client_crl
+            log.info("now serving the new certificate files: %s", ", ".join(filter(None, paths)))
+            self.on_trust(self.trust.changed())
             self._warn()
 
     def gauges(self) -> dict[str, int]:
-        """Return the time until the certificate expires, in microseconds. It is negative after expiry."""
-        return {"certificate_expires_seconds": round((self._ends_s - time.time()) * 1e6)}
+        """Return the times until the files expire, in microseconds. They are negative after expiry."""
+        ends_s = {"certificate_expires_seconds": self._ends_s, "client_trust_expires_seconds": self.trust.end_s}
+        return {name: round((end_s - time.time()) * 1e6) for name, end_s in ends_s.items() if end_s < math.inf}
+
+    def _warn_of_lockout(self) -> None:
+        if self._warned_end_s != (end_s := self.trust.end_s) and end_s < time.time() + WARNING_S:
+            self._warned_end_s = end_s
+            at = f"{datetime.fromtimestamp(end_s, UTC):%Y-%m-%d %H:%M} UTC"
+            soon = f"{self.setting}: client_ca or client_crl expires on {at}, which locks clients out"
+            log.warning("%s", "; ".join(self.trust.lockouts()) or soon)
 
     def _warn(self) -> None:
         with contextlib.suppress(OSError):
@@ -174,6 +190,14 @@ def read_certificate(
     return context, ends_s
 
 
+def read_trust(files: TlsFiles, setting: str) -> ClientTrust:
+    """Raises ConfigError."""
+    try:
+        return ClientTrust(files, setting)
+    except (OSError, ValueError, IndexError) as error:
+        raise ConfigError(f"{setting}: client_ca or client_crl: {_why(error, 'not in PEM form')}") from error
+
+
 def load_certificate(context: ssl.SSLContext, certificate: str, key: str, setting: str) -> float:
     """Load a certificate and its key, and return the chain's earliest expiry in Unix seconds. Raises ConfigError."""
     try:
@@ -205,8 +229,8 @@ def check_dates(path: str, setting: str) -> None:
 
 def _validity_of(path: str) -> tuple[float, float]:
     with open(path, encoding="ascii", errors="replace") as file:
-        starts_s, ends_s = zip(*map(_validity, certificates_in(file.read())), strict=True)
-    return max(starts_s), min(ends_s)
+        chain = list(map(Certificate.of, blocks_in(file.read())))
+    return max(one.start_s for one in chain), min(one.end_s for one in chain)
 
 
 def _load_revocations(context: ssl.SSLContext, path: str, setting: str) -> None:
@@ -225,57 +249,3 @@ def _why(error: Exception, expected: str) -> str:
         reason = (getattr(error, "reason", None) or "").replace("_", " ").lower()
         return f"{expected}: {reason}" if reason else expected
     return error.strerror or str(error)
-
-
-def certificates_in(text: str) -> list[bytes]:
-    begin, end = ssl.PEM_HEADER, ssl.PEM_FOOTER
-    return [ssl.PEM_cert_to_DER_cert(begin + part.partition(end)[0] + end) for part in text.split(begin)[1:]]
-
-
-def _validity(certificate: bytes) -> list[float]:
-    """Return the start and the expiry time of a DER certificate, in Unix seconds.
-
-    The DER is parsed by hand, because importing `cryptography` costs 20 MB per process. OpenSSL has already validated
-    it.
-    """
-    fields = [field for tag, field in _fields(certificate) if tag != _VERSION]  # the version is optional
-    times = _elements(fields[3])  # the validity follows the serial number, algorithm and issuer
-    forms = ((text.decode("ascii"), "%y%m%d%H%M%SZ" if tag == _UTC_TIME else "%Y%m%d%H%M%SZ") for tag, text in times)
-    return [datetime.strptime(text, form).replace(tzinfo=UTC).timestamp() for text, form in forms]
-
-
-def hosts_of(certificate: bytes) -> list[str]:
-    """Return the DNS names and IP addresses of a certificate that OpenSSL has accepted."""
-    for tag, field in _fields(certificate):
-        for _, extension in _elements(_elements(field)[0][1]) if tag == _EXTENSIONS else []:
-            (_, identifier), *_, (_, value) = _elements(extension)
-            if identifier == _ALTERNATIVE_NAMES:
-                return [
-                    name.decode("ascii", "replace") if kind == _DNS_NAME else str(ipaddress.ip_address(name))
-                    for kind, name in _elements(_elements(value)[0][1])
-                    if kind in (_DNS_NAME, _IP_ADDRESS)
-                ]
-    return []
-
-
-def _fields(certificate: bytes) -> list[tuple[int, bytes]]:
-    """Return the elements of a certificate's signed part (tbsCertificate)."""
-    (_, whole), *_ = _elements(certificate)
-    (_, signed), *_ = _elements(whole)
-    return _elements(signed)
-
-
-def _elements(der: bytes) -> list[tuple[int, bytes]]:
-    """Split a DER sequence into (tag, content) pairs."""
-    found = []
-    at = 0
-    while at < len(der):
-        tag, size = der[at], der[at + 1]
-        at += 2
-        if size & 0x80:  # long form: the low bits give the number of length bytes
-            digits = size & 0x7F
-            size = int.from_bytes(der[at : at + digits], "big")
-            at += digits
-        found.append((tag, der[at : at + size]))
-        at += size
-    return found

@@ -191,6 +191,7 @@ class Clients:
     def _handshakes_with(self, files: CertificateFiles | None) -> Handshakes | None:
         if files is None:
             return None
+        files.on_trust = self._dispatch
         self._all_handshakes.append(Handshakes(files, self.handshake_failed))
         return self._all_handshakes[-1]
 
@@ -275,6 +276,9 @@ class Clients:
                     acceptor.open()
         return {one.files.setting for one in self._all_handshakes if not one.files.is_usable}
 
+    def lockouts(self) -> list[str]:
+        return [text for one in self._all_handshakes for text in one.files.trust.lockouts()]
+
     def expect(self, slot: int, addresses: list[str]) -> None:
         """Lead reconnecting clients to this machine, and then to the connection point `slot`."""
         if self._readiness is not None:
@@ -318,9 +322,8 @@ class Clients:
             await asyncio.sleep(FLUSHED_POLL_S)
 
     def gauges(self) -> dict[str, int]:
-        """Return the metrics of the certificate that expires first."""
-        found = (handshakes.files.gauges() for handshakes in self._all_handshakes)
-        return min(found, key=lambda gauges: gauges["certificate_expires_seconds"], default={})
+        """Return the metrics of the files that expire first."""
+        return dict(sorted((pair for one in self._all_handshakes for pair in one.files.gauges().items()), reverse=True))
 
     # Instructions from the state machine -------------------------------------------------------------------------
 
@@ -399,8 +402,9 @@ class Clients:
             gc.collect(1)
         self.sockets[client.number] = client
         passed = client.passed
+        state = b"" if passed is None else passed.state
         origin = client.address, client.certificate_name, *client.port, client.is_pinned
-        self._dispatch(ClientConnected(client.number, *origin, b"" if passed is None else passed.state))
+        self._dispatch(ClientConnected(client.number, *origin, state, client.certificate))
         if not client.PROTOCOL and not (passed and passed.has_returned):  # an MQTT socket waits for its first byte
             self.passable(client)
         if passed is not None:

@@ -45,7 +45,7 @@ from cluster.config.mqtt_limits import mqtt_limits
 from cluster.config.ports import MQTT_PORT, why_unavailable
 from cluster.config.sections import MAX_SLOTS
 from cluster.coordinator.records import STALL_MS, State
-from cluster.health.verdict import FILE_GAUGE, NO_CERTIFICATE_GAUGE
+from cluster.health.verdict import FILE_GAUGE, LOCKOUT_GAUGE, NO_CERTIFICATE_GAUGE
 from cluster.helpers.loopback import EVERYWHERE, is_loopback
 from cluster.helpers.resources import usable_memory
 from cluster.membership.member import SliceMember, StateMachine, make_machine
@@ -381,6 +381,7 @@ def _extend_heartbeats(role: SliceMember, shell: Shell, point: ConnectionPoint |
 
     def host_gauges(now_ms: int, own: dict[str, int]) -> dict[str, int]:
         keys = [NO_CERTIFICATE_GAUGE + setting for setting in shell.clients.retry_certificates()]
+        keys += [LOCKOUT_GAUGE + text for text in shell.clients.lockouts()]
         keys += [FILE_GAUGE + error for error in files.errors] if files else []
         return ages.gauges(now_ms, own) | dict.fromkeys(keys, 1)
 

@@ -65,6 +65,7 @@ SOCKET_WAIT_GAUGE = "socket_wait_us"  # how long the bytes of a device with a ba
 STARVED_GAUGE = "starved"  # present while a slice waits for a core more than half of the time
 FILE_GAUGE = "unusable_file:"
 """Followed by the error, the key under which a slice reports a file that its replacement could not use."""
+LOCKOUT_GAUGE = "locked_out:"  # followed by the cause
 NO_CERTIFICATE_GAUGE = "no_certificate:"
 """Followed by the setting, the key under which a connection point reports a TLS port that it cannot serve."""
 NEAR_PERCENT = 80  # a limit counts as nearly reached from this use
@@ -360,7 +361,10 @@ def _reporting(status: Mapping[str, Any], prefix: str) -> Iterator[tuple[str, Ma
 
 
 def certificate_faults(status: Mapping[str, Any]) -> Iterator[Fault]:
-    """Yield a fault for each TLS port whose certificate has expired, or that a replacement has had to leave out."""
+    """Yield a fault for each TLS port whose files have expired, or that a replacement has had to leave out."""
+    for cause in sorted({cause for cause, _ in _reporting(status, LOCKOUT_GAUGE)}):
+        advice = "renew the file, or remove an authority that is retired; no restart is needed"
+        yield Fault("broker", cause.partition(":")[0], "problem", f"{cause}, so its clients cannot connect", advice)
     for setting, row in _reporting(status, NO_CERTIFICATE_GAUGE):
         text = f"{row['layer']} {row['slot']} has an expired certificate, or none, for {setting}"
         yield Fault("broker", setting, "problem", text, "renew or repair the files; no restart is needed")

@@ -80,6 +80,7 @@ from cluster.messages.events import STORE_UNAVAILABLE as STORE_UNAVAILABLE
 from cluster.messages.events import Authenticated as Authenticated
 from cluster.messages.events import ClientBytes as ClientBytes
 from cluster.messages.events import ClientCaughtUp as ClientCaughtUp
+from cluster.messages.events import ClientCertificate as ClientCertificate
 from cluster.messages.events import ClientClosed as ClientClosed
 from cluster.messages.events import ClientConnected as ClientConnected
 from cluster.messages.events import ClientFree as ClientFree
@@ -110,6 +111,7 @@ from cluster.messages.events import RoundEnded as RoundEnded
 from cluster.messages.events import SpawnFailed as SpawnFailed
 from cluster.messages.events import Stored as Stored
 from cluster.messages.events import Tick as Tick
+from cluster.messages.events import TrustChanged as TrustChanged
 from cluster.messages.events import WritesWait as WritesWait
 from cluster.messages.forwarded import AboutClient as AboutClient
 from cluster.messages.forwarded import FromClient as FromClient

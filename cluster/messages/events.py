@@ -32,6 +32,23 @@ HTTP_LISTENER = "http"
 """The listener name of the HTTP API and of NGSI-v2. Their callers also need `sdk`, through which they are connected."""
 
 
+class ClientCertificate(NamedTuple):
+    """What a client's verified TLS certificate depends on."""
+
+    setting: str  # of the port's files
+    authority: bytes
+    id: bytes
+    ends_ms: int  # in Unix milliseconds
+
+
+class TrustChanged(NamedTuple):
+    """A port has reloaded its TLS files. The ids are those of `ClientCertificate`."""
+
+    setting: str
+    authorities: frozenset[bytes]
+    revoked: frozenset[bytes]
+
+
 class ClientConnected(NamedTuple):
     connection: int
     """The I/O layer's id for the client connection, which is never reused."""
@@ -45,6 +62,7 @@ class ClientConnected(NamedTuple):
     """Whether only this connection point listens on the port."""
     state: bytes = b""
     """`PassClient.state`, if a connection point has passed the socket. It may be this one, if passing failed."""
+    certificate: ClientCertificate | None = None
 
 
 class ClientPassable(NamedTuple):
@@ -346,6 +364,7 @@ Event = (
     | ClientWaited
     | ClientCaughtUp
     | HandshakeFailed
+    | TrustChanged
     | Authenticated
     | FilterParsed
     | ClientBytes

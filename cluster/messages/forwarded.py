@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
+from cluster.messages.events import ClientCertificate
+
 
 class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=19, gc=False):
     """Frames forwarded from a client to the connection point that stores its durable session."""
@@ -17,8 +19,8 @@ class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     data: bytes
     """A msgpack list of frames. An SDK client's frames are still encoded."""
     ended: bool = False  # whether the client's connection has closed
-    identity: tuple[str, str, str] | None = None
-    """The client's address, certificate name and listener. Only a forwarded connection's first message has them."""
+    identity: tuple[str, str, str, ClientCertificate | None] | None = None
+    """The client's address, certificate name, listener and certificate. Only a connection's first message has them."""
     is_sdk: bool = False  # false for an MQTT client
     is_full: bool | None = None
     """If not None, the message has no frames, and reports whether the write buffer of the client's socket is full."""

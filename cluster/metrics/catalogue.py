@@ -428,6 +428,12 @@ STATE = (
         "Time until the client port's certificate expires, negative once it has expired. Absent without TLS.",
     ),
     _gauge(
+        "client_trust_expires_seconds",
+        CONNECTION_POINT,
+        "Time until an authority in `client_ca` or its revocation list expires, negative once its clients are locked "
+        "out. Absent without `client_ca`.",
+    ),
+    _gauge(
         "lanes_certificate_expires_seconds",
         _ALL,
         "Time until the machine's certificate in `lanes.tls` expires, or 0 if it is unusable. Absent without TLS.",

@@ -13,8 +13,9 @@ result to `Gate.checked`.
 
 A token or the directory can therefore never impersonate a user who has a secret.
 
-A login lasts while `Gate.current` returns a permission for it. Whatever holds a login asks again after `install`, and
-when a replaced secret expires. State that outlives a login, such as a durable session, asks `Gate.has_removed`.
+A login lasts while `Gate.current` returns a permission for it. That is the one place that checks its user, secret,
+token key and certificate again. Whatever holds a login asks after `install`, after a change of `trust`, and when a
+secret or a certificate expires. State that outlives a login, such as a durable session, asks `Gate.has_removed`.
 
 A guest's role belongs to the login and not to the name, because two tokens for one subject may name different roles.
 The caller stores `LoggedIn.guest` with the connection and passes it to `permission`.
@@ -29,6 +30,7 @@ All failed logins get the same message, which prevents user enumeration. The cal
 from __future__ import annotations
 
 import hmac
+import math
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
@@ -37,7 +39,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from cluster.errors import ConfigError
-from cluster.messages import SDK_LISTENER, Users
+from cluster.messages import SDK_LISTENER, ClientCertificate, TrustChanged, Users
 from cluster.mqtt.client_ids import CLIENT_ID_BYTES, shortened
 from cluster.users.budgets import FailedLogins
 from cluster.users.directory import DirectoryAnswer, Hook
@@ -55,6 +57,8 @@ WRONG: Final = "the name or the secret is wrong"
 NOBODY: Final = "this cluster has users: log in with a user name and password"
 REMEMBERED_MAX: Final = 100_000
 """Maximum entries in each cache of permissions, password checks and directory responses. The oldest go first."""
+EXPIRY_BATCH_MS: Final = 2000
+"""Certificates that expire within this time are found by one pass over the connections."""
 CLIENT_NAME_BYTES: Final = 63
 """The length up to which an MQTT client id is never shortened.
 
@@ -94,6 +98,8 @@ class LoggedIn(NamedTuple):
     listener: str = ""
     proof: bytes | str = b""
     """The digest of the listed secret, or the name in the listed certificate, with which the user has logged in."""
+    token_key: bytes = b""  # `TokenHolder.key`
+    certificate: ClientCertificate | None = None  # that of its TLS connection, whether or not it names the user
 
 
 class LoginRefused(NamedTuple):
@@ -107,6 +113,7 @@ class LoginRefused(NamedTuple):
 ENDED: Final = LoginRefused("login", "this user is no longer allowed to connect", "")
 REPLACED: Final = LoginRefused("expired", "the secret of this login has been replaced", "")
 """As after an expired token, a client that gets its password from a function logs in again."""
+KEY_REMOVED: Final = LoginRefused("expired", "the key that has signed this login's token has been removed", "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,6 +173,9 @@ class Gate:
         self.edited: set[str] = set()
         """The users whose entry the last `install` has changed or removed."""
         self._expiries: list[tuple[int, str]] = []  # (Unix ms, user) of the secrets that expire, the latest first
+        self.trust: dict[str, TrustChanged] = {}
+        """By setting, the authorities and revocations of each port whose TLS files have changed since the start."""
+        self._certificate_ends_ms = math.inf  # the earliest expiry of a certificate that has passed `withdrawn`
         self.key = key
         self._document = UsersDocument()
         self._tokens: TokenValidator | None = None
@@ -237,17 +247,44 @@ class Gate:
             users.add(self._expiries.pop()[1])
         return users
 
+    def take_expired_certificates(self, now_ms: int) -> bool:
+        """Return whether a certificate has expired. The caller must then check all logins that have one."""
+        if now_ms <= self._certificate_ends_ms + EXPIRY_BATCH_MS:
+            return False
+        self._certificate_ends_ms = math.inf
+        return True
+
+    def withdrawn(self, certificate: ClientCertificate | None, now_ms: int) -> LoginRefused | None:
+        """Return why a certificate that has passed its handshake would fail one now, or None."""
+        if certificate is None:
+            return None
+        trust = self.trust.get(certificate.setting)
+        if trust is not None and certificate.id in trust.revoked:
+            reason = "the client's certificate has been revoked"
+        elif trust is not None and certificate.authority not in trust.authorities:
+            reason = "the authority of the client's certificate is no longer trusted"
+        elif now_ms > certificate.ends_ms:
+            reason = "the client's certificate has expired"
+        else:
+            self._certificate_ends_ms = min(self._certificate_ends_ms, certificate.ends_ms)
+            return None
+        return LoginRefused("login", reason, reason)
+
     def current(self, login: LoggedIn, now_ms: int) -> Permission | LoginRefused:
         """Return a login's permission at `now_ms` (Unix milliseconds), or why the login has ended.
 
         The expiry of a token is left to the caller, which may renew it.
         """
+        if (withdrawn := self.withdrawn(login.certificate, now_ms)) is not None:
+            return withdrawn
         if self.is_open:
             return EVERYTHING_ALLOWED
         user, proof = login.permission.user, login.proof
         permission = self.permission(user, login.guest, client_name(login.client_id))
         if permission is None or self.has_removed(user, login.permission.identity):
             return ENDED
+        if login.token_key and self._tokens is not None and login.token_key not in self._tokens.digests:
+            return KEY_REMOVED
         if (entry := self._document.users.get(user)) is None:
             return permission
         if not entry.may_use(login.listener) or (login.is_anonymous and not entry.anonymous):
@@ -470,12 +507,14 @@ class Gate:
             roles = list(dict.fromkeys(role for role in holder.roles if role in self._document.roles))
             if len(roles) != 1:
                 return _wrong(f"the token names {len(roles)} roles of the file, and not one; see `tokens.roles`")
-            return self._guest(holder.user, self._guest_login(roles[0], "tokens"), request, holder.ends_ms)
-        if user.disabled:
+            outcome = self._guest(holder.user, self._guest_login(roles[0], "tokens"), request, holder.ends_ms)
+        elif user.disabled:
             return _wrong("the user of the token is disabled")
-        if user.has_own_login:
+        elif user.has_own_login:
             return _wrong("the user of the token has a secret or a certificate of its own")
-        return self._admitted(holder.user, request, holder.ends_ms, self._guest_login("", "tokens"))
+        else:
+            outcome = self._admitted(holder.user, request, holder.ends_ms, self._guest_login("", "tokens"))
+        return outcome._replace(token_key=holder.key) if isinstance(outcome, LoggedIn) else outcome
 
     def _by_directory(self, request: LoginRequest, now_ms: int) -> LoggedIn | LoginRefused | Check:
         hook = self._document.hook

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import math
+from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -58,6 +59,7 @@ class TokenHolder(NamedTuple):
     This is the role mapped by `Tokens.roles` if there is one, otherwise the values of the role claim.
     """
     ends_ms: int  # the token's expiry, in Unix milliseconds
+    key: bytes  # the digest of the key that has signed it
 
 
 class TokenError(Exception):
@@ -83,10 +85,11 @@ class TokenValidator:
         self._jwt = jwt
         self._settings = settings
         self._keys = self._usable(settings.keys)
+        self.digests = {digest for digest, _ in self._keys}
         if not self._keys:
             raise DamagedFileError(f"keys: none of them is a public key for {' or '.join(settings.algorithms)}")
 
-    def _usable(self, text: str) -> list[Any]:
+    def _usable(self, text: str) -> list[tuple[bytes, Any]]:
         try:
             entries = json.loads(text)["keys"]
         except (ValueError, KeyError, TypeError, RecursionError):
@@ -100,7 +103,8 @@ class TokenValidator:
             for algorithm in self._settings.algorithms:
                 if entry.get("kty") == KINDS[algorithm[:2]] and entry.get("alg", algorithm) == algorithm:
                     try:
-                        found.append(self._jwt.PyJWK(entry, algorithm))
+                        digest = sha256(repr([entry.get(name) for name in ("n", "e", "x", "y")]).encode()).digest()
+                        found.append((digest[:12], self._jwt.PyJWK(entry, algorithm)))
                     except Exception:  # PyJWT does not wrap errors from base64 and cryptography
                         continue  # the key is malformed, or its curve does not fit the algorithm
         return found
@@ -108,7 +112,7 @@ class TokenValidator:
     def validate(self, token: str, now_ms: int) -> TokenHolder:
         """Validate a token at `now_ms` (Unix milliseconds), in about 0.1 ms. Raises TokenError if it is invalid."""
         try:
-            claims = self._claims(token)
+            claims, key = self._claims(token)
         except Exception as error:  # untrusted input, so any exception means an invalid token
             raise TokenError(f"the token is not valid: {error}") from error
         now_s = now_ms / 1000
@@ -123,14 +127,14 @@ class TokenValidator:
             raise TokenError(f"the token has no user name: its {self._settings.user} is not text")
         words = _words(claims, self._settings.role)
         mapped = tuple(role for word, role in self._settings.roles.items() if word in words)
-        return TokenHolder(user, mapped[:1] or words, int(ends_s * 1000))
+        return TokenHolder(user, mapped[:1] or words, int(ends_s * 1000), key)
 
-    def _claims(self, token: str) -> dict[str, Any]:
-        """Verify the token's signature, issuer and audience, and return its claims. Raises PyJWTError."""
+    def _claims(self, token: str) -> tuple[dict[str, Any], bytes]:
+        """Verify the token's signature, issuer and audience. Return its claims and key digest, or raise PyJWTError."""
         header = self._jwt.get_unverified_header(token)
         algorithm, key_id = header.get("alg"), header.get("kid")
         failure: Exception = self._jwt.InvalidKeyError("no key in the file has its algorithm and its key id")
-        for key in self._keys:
+        for digest, key in self._keys:
             if key.algorithm_name != algorithm or not (None in (key_id, key.key_id) or key_id == key.key_id):
                 continue
             try:
@@ -148,7 +152,7 @@ class TokenValidator:
                         "enforce_minimum_key_length": True,
                     },
                 )
-                return claims
+                return claims, digest
             except self._jwt.InvalidSignatureError as error:
                 failure = error
         raise failure

@@ -309,6 +309,16 @@ groups:
             Clients cannot connect after the certificate expires. Replace the files named in client_port.tls on every
             machine that runs a connection point. The broker loads the new files within a minute, without disconnecting
             clients.
+      # Many revocation lists are valid for only a week.
+      - alert: KittiwakeClientTrustExpires
+        expr: min by (cluster) (kittiwake_client_trust_expires_seconds) < 86400
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "an authority of the clients, or its revocation list, expires in {{ $value | humanizeDuration }}"
+          description: >-
+            None of that authority's clients can connect afterwards. Replace tls.client_crl or tls.client_ca on every
+            machine that runs a connection point. The broker loads the new files within seconds.
       # One week leaves time to copy new files to every machine.
       - alert: KittiwakeLanesCertificateExpires
         expr: min by (cluster) (kittiwake_lanes_certificate_expires_seconds) < 7 * 86400

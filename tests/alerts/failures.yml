@@ -171,6 +171,17 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="KittiwakeCertificateExpires", alertstate="firing", severity="ticket"}', value: 1}
 
+  - name: a revocation list has less than a day left
+    interval: 15s
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x240'}
+      - {series: 'kittiwake_client_trust_expires_seconds{slot="0"}', values: '86415-15x60'}
+    promql_expr_test:
+      - expr: 'ALERTS'
+        eval_time: 11m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KittiwakeClientTrustExpires", alertstate="firing", severity="ticket"}', value: 1}
+
   - name: the certificate for the connections between machines has less than a week left
     interval: 15s
     input_series:

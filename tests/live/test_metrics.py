@@ -30,7 +30,7 @@ pytestmark = [
 
 SERIES_MOST = 1000
 """The maximum number of series per metric family across the cluster."""
-TLS = {"kittiwake_certificate_expires_seconds", "kittiwake_lanes_certificate_expires_seconds"}
+TLS = {f"kittiwake_{name}_expires_seconds" for name in ("certificate", "lanes_certificate", "client_trust")}
 """Metrics that exist only with TLS, which this cluster does not use."""
 
 

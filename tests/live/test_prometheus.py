@@ -48,6 +48,7 @@ NOT_HERE = {
     "kittiwake_efficiency",
     "kittiwake_karp_flatt",
     "kittiwake_certificate_expires_seconds",
+    "kittiwake_client_trust_expires_seconds",
     "kittiwake_lanes_certificate_expires_seconds",
     *(metric.name for metric in (*SINKS, *GROUPS, *PIPELINE)),
     *(metric.name for metric, _ in UPLINK_METRICS),

@@ -28,6 +28,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.state.traces import Traces, describe, trace_event
 from cluster.health.verdict import OPEN_FILES
 from cluster.helpers.quota import may_take
+from cluster.messages import ClientCertificate
 from cluster.messages.ids import SESSION_MASK
 from cluster.users.gate import Gate
 from cluster.wire import frames
@@ -102,7 +103,13 @@ class Connections:
         return max(self._limits.first_frame_bytes, TOKEN_FRAME_BYTES if self._gate.takes_tokens else 0)
 
     def new(
-        self, number: int, endpoint: ClientEndpoint, address: str = "", certificate_name: str = "", listener: str = ""
+        self,
+        number: int,
+        endpoint: ClientEndpoint,
+        address: str = "",
+        certificate_name: str = "",
+        listener: str = "",
+        certificate: ClientCertificate | None = None,
     ) -> Connection:
         """Create the record for a new connection; `accept` or `add` then opens it."""
         now_ms = self._clock.now_ms
@@ -115,6 +122,7 @@ class Connections:
             address=address,
             certificate_name=certificate_name,
             listener=listener,
+            certificate=certificate,
             hides_empties=self._hides_empties,
         )
 

@@ -30,7 +30,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.endpoint import ClientEndpoint
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.records import Connection
-from cluster.messages import CONNECTION_POINT, FromClient, Peer, ToClient
+from cluster.messages import CONNECTION_POINT, ClientCertificate, FromClient, Peer, ToClient
 from cluster.mqtt.connection import MqttConnection
 from cluster.view import View
 from cluster.wire.codec import encode_frame
@@ -203,7 +203,7 @@ class ForwardedEndpoint(ClientEndpoint):
         connections: Connections,
         number: int,
         key: tuple[int, int],
-        identity: tuple[str, str, str],  # (address, certificate name, listener)
+        identity: tuple[str, str, str, ClientCertificate | None],
     ) -> None:
         self._owner = owner
         self._key = key
@@ -304,7 +304,8 @@ class HomeChannel:
     ) -> int:
         """Forward an MQTT client's frames or an SDK client's encoded frames, and return the size of the message."""
         connection, data = self._connection, _encode(frames)
-        identity = (connection.address, connection.certificate_name, connection.listener) if opens else None
+        origin = connection.address, connection.certificate_name, connection.listener, connection.certificate
+        identity = origin if opens else None
         login_us = connection.login_us if opens else 0
         is_sdk, is_busy = not connection.is_mqtt, self._owner.clock.is_busy
         encoded = b"" if will is None else _encode(will)

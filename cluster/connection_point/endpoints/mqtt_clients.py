@@ -183,7 +183,7 @@ class MqttEndpoint(SocketEndpoint):
         self._protocol = protocol
         self._link = protocol.link  # the protocol's buffers of packets, frames and log lines
         self.connection = owner.connections.new(
-            event.connection, self, event.address, event.certificate_name, event.listener
+            event.connection, self, event.address, event.certificate_name, event.listener, event.certificate
         )
         """The client's connection record at this connection point.
 
@@ -280,7 +280,9 @@ class MqttEndpoint(SocketEndpoint):
             return
         self._home.close()
         origin = former.address, former.certificate_name, "mqtt", former.listener, former.is_pinned
-        endpoint = owner.arrive(ClientConnected(self._number, *origin), protocol, arrival)
+        endpoint = owner.arrive(
+            ClientConnected(self._number, *origin, certificate=former.certificate), protocol, arrival
+        )
         endpoint.connection.is_passable = former.is_passable
         endpoint._is_reading, endpoint._is_disconnected = self._is_reading, self._is_disconnected
         if self._is_disconnected:

@@ -42,7 +42,9 @@ class SdkEndpoint(SocketEndpoint):
         self._turns = turns
         self._reader = FrameReader(connections.login_bytes)
         self._has_moved = False
-        self.connection = connections.new(event.connection, self, event.address, event.certificate_name)
+        self.connection = connections.new(
+            event.connection, self, event.address, event.certificate_name, certificate=event.certificate
+        )
 
     def received(self, data: bytes) -> None:
         connection, reader = self.connection, self._reader

@@ -16,6 +16,7 @@ order of the Hellos, so a slow password check delays all of them and does not re
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import msgspec
@@ -36,6 +37,7 @@ from cluster.messages import (
     Authenticated,
     PasswordsVerified,
     Send,
+    TrustChanged,
     Users,
 )
 from cluster.users.directory import DirectoryAnswer
@@ -50,7 +52,7 @@ from cluster.users.gate import (
     PasswordCheck,
 )
 from cluster.users.names import holds_backlog
-from cluster.users.permission import EVERYTHING_ALLOWED, Permission
+from cluster.users.permission import Permission
 from cluster.wire import frames
 from cluster.wire.frames import Bye
 
@@ -111,6 +113,10 @@ class Authentication:
 
     def authenticate(self, connection: Connection, hello: frames.Hello) -> frames.Hello | None:
         """Check a login. Return its Hello frame with the effective client id, or None if refused or pending."""
+        # The files may have changed since the handshake.
+        if (withdrawn := self._gate.withdrawn(connection.certificate, self._clock.time_us // 1000)) is not None:
+            self._connections.refuse(connection, Bye(withdrawn.code, withdrawn.reason))
+            return None
         if self._gate.is_open:
             return hello
         request = LoginRequest(
@@ -190,6 +196,7 @@ class Authentication:
         connection = self._table.connections.get(event.connection)
         if connection is None or attempt.bye is not None:
             return None  # the gate has cached the result for the client's next attempt
+        outcome = self._gate.withdrawn(connection.certificate, self._clock.time_us // 1000) or outcome
         if isinstance(outcome, LoginRefused):
             self._schedule_refusal(connection, attempt, outcome)
             return None
@@ -236,8 +243,11 @@ class Authentication:
 
     def tick(self) -> None:
         """Time out slow directory checks, and send the refusals that are due."""
-        if users := self._gate.take_expired(self._clock.time_us // 1000):
-            self._review(users)
+        time_ms = self._clock.time_us // 1000
+        if users := self._gate.take_expired(time_ms):
+            self._review(lambda one: one.permission.user in users)
+        if self._gate.take_expired_certificates(time_ms):
+            self._review(_has_certificate)
         for number, attempt in list(self._attempts.items()):
             late = self._clock.now_ms - attempt.began_ms >= DIRECTORY_MS
             if late and attempt.bye is None and isinstance(attempt.check, DirectoryCheck):
@@ -263,19 +273,24 @@ class Authentication:
             former = login.permission
             if login.guest is not None and gate.permission(former.user, login.guest, former.client) != former:
                 changed.add(former.user)
-        self._review(changed | gate.edited)
+        users_to_review = changed | gate.edited
+        self._review(lambda one: one.permission.user in users_to_review or one.guest is not None)  # it may have a token
         return changed
+
+    def trust(self, event: TrustChanged) -> None:
+        """Close the connections whose certificate a port's new files refuse."""
+        self._gate.trust[event.setting] = event
+        self._review(_has_certificate)
 
     def current(self, connection: Connection) -> Permission | LoginRefused:
         """Return a connection's permission under the current users, or why its login has ended."""
-        login = connection.login or LoggedIn(EVERYTHING_ALLOWED, "")
-        return self._gate.current(login, self._clock.time_us // 1000)
+        return self._gate.current(connection.credentials, self._clock.time_us // 1000)
 
-    def _review(self, users: set[str]) -> None:
-        """Give each connection of these users its current permission, or close it if its login has ended."""
+    def _review(self, is_affected: Callable[[Connection], bool]) -> None:
+        """Give each affected connection its current permission, or close it if its login has ended."""
         for connection in list(self._table.connections.values()):
             session = connection.session
-            if connection.permission.user not in users or connection.is_authenticating:
+            if not is_affected(connection) or connection.is_authenticating:
                 continue
             if session is not None and session.is_condition:
                 continue  # a condition's own client has no login
@@ -288,6 +303,10 @@ class Authentication:
                 self._connections.refuse(connection, Bye("permission", "what this user may receive has changed"))
             else:
                 connection.permission = current
+
+
+def _has_certificate(connection: Connection) -> bool:
+    return connection.certificate is not None
 
 
 def _listener(connection: Connection) -> str:

@@ -15,7 +15,7 @@ from cluster.wire.mqtt_state import GuestLogin, login_time_of
 
 
 class MovedLogin(msgspec.Struct, array_like=True):
-    """Who a client is. The last five fields are those of `LoggedIn`."""
+    """Who a client is. The last six fields are those of `LoggedIn`."""
 
     hello: Hello
     is_renamed: bool
@@ -26,24 +26,25 @@ class MovedLogin(msgspec.Struct, array_like=True):
     is_anonymous: bool = False
     listener: str = ""
     proof: Any = b""
+    token_key: bytes = b""
 
     @classmethod
     def of(cls, connection: Connection, hello: Hello) -> MovedLogin:
         hello = msgspec.structs.replace(hello, client_id=connection.client_id, password="")
-        permission, login = connection.permission, connection.login or LoggedIn(connection.permission, "")
-        return cls(hello, connection.is_renamed, permission.user, permission.identity, *login[2:])
+        permission, login = connection.permission, connection.credentials
+        return cls(hello, connection.is_renamed, permission.user, permission.identity, *login[2:-1])
 
     def apply(self, connection: Connection, gate: Gate, clock: Clock) -> None:
         """Give a connection this login, under the current users. Raises Refusal if the login has ended."""
         client_id = connection.client_id = self.hello.client_id
         connection.login_us = login_time_of(self.hello.instance)
-        if gate.is_open:
-            return
         permission = gate.permission(self.user, self.guest, client_name(client_id))
         if permission is None or gate.has_removed(self.user, self.user_identity):
             raise Refusal(ENDED.code, ENDED.reason)
-        login = LoggedIn(permission, client_id, self.ends_ms, self.guest, self.is_anonymous, self.listener, self.proof)
+        own = self.ends_ms, self.guest, self.is_anonymous, self.listener, self.proof, self.token_key
+        login = LoggedIn(permission, client_id, *own, connection.certificate)
         if isinstance(ended := gate.current(login, clock.time_us // 1000), LoginRefused):
             raise Refusal(ended.code, ended.reason)
-        connection.log_in(login, clock.now_ms - clock.time_us // 1000)
-        connection.is_renamed = self.is_renamed
+        if not gate.is_open:
+            connection.log_in(login, clock.now_ms - clock.time_us // 1000)
+            connection.is_renamed = self.is_renamed

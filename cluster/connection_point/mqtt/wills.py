@@ -178,7 +178,7 @@ class Wills:
             self._end(abandoned)
         if (will := self._of(session)) is None:
             return
-        if _has_said_goodbye(connection) or self._current(_login(connection)) is None:
+        if _has_said_goodbye(connection) or self._current(connection.credentials) is None:
             self._settle(will)
         elif will.state is State.CONNECTED and will.is_in_session:
             will.become(State.DELAYED)
@@ -212,7 +212,7 @@ class Wills:
 
     def _part(self, will: Will, connection: Connection) -> None:
         """Separate a will from its clean session, which ends."""
-        will.session, will.login, will.notice = None, _login(connection), self._describe(will, self._order.floor_us)
+        will.session, will.login, will.notice = None, connection.credentials, self._describe(will, self._order.floor_us)
         decrement(self._watch.connected, will.digest)
 
     def _describe(self, will: Will, held_us: int) -> LoginNotice:
@@ -541,10 +541,6 @@ def _note(connection: Connection, session: Session, publication: DetachedPublica
 def _digest(will: Will) -> bytes:
     user = "" if will.note.identity is None else owner_of(will.client_id)
     return digest_of_will(user, will.client_id, will.note.will.payload)
-
-
-def _login(connection: Connection) -> LoggedIn:
-    return connection.login or LoggedIn(connection.permission, connection.client_id)
 
 
 def _has_said_goodbye(connection: Connection) -> bool:

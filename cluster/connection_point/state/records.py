@@ -28,7 +28,7 @@ from cluster.connection_point.state.trace_buffer import Trace
 from cluster.connection_point.stored_policy import StoredPolicy
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST, NO_SET
 from cluster.language.tree import Scalar
-from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
+from cluster.messages import ClientCertificate, ClientKey, Peer, Run, SubscriptionChange
 from cluster.messages.handover import Match
 from cluster.rules.subscription import plain_filter
 from cluster.users.budgets import PublishingBudget
@@ -73,6 +73,7 @@ class Connection:
     """The message of an Original frame, until the next Publish frame."""
     address: str = ""
     certificate_name: str = ""
+    certificate: ClientCertificate | None = None
     listener: str = ""
     """See `ClientConnected.listener`."""
     client_name: str = ""
@@ -155,6 +156,12 @@ class Connection:
         self.permission, self.guest, self.login = login.permission, login.guest, login
         self.client_name = client_name(login.client_id)
         self.ends_ms = None if login.ends_ms is None else login.ends_ms + clock_offset_ms
+
+    @property
+    def credentials(self) -> LoggedIn:
+        """The login for `Gate.current`. In a cluster without users, only its certificate counts."""
+        login = self.login or LoggedIn(self.permission, self.client_id)
+        return login if self.certificate is None else login._replace(certificate=self.certificate)
 
     @property
     def awaits_login(self) -> bool:

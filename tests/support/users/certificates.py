@@ -51,9 +51,9 @@ class Authority:
         )
         return files
 
-    def revoke(self, certificate: Path) -> Path:
+    def revoke(self, certificate: Path, *, expired: bool = False) -> Path:
         """Return a file with a revocation list that contains this certificate."""
-        now = datetime.datetime.now(datetime.UTC)
+        now = datetime.datetime.now(datetime.UTC) - 2 * DAY * expired
         serial = x509.load_pem_x509_certificate(certificate.read_bytes()).serial_number
         revoked = x509.RevokedCertificateBuilder(serial, now - DAY).build()
         builder = x509.CertificateRevocationListBuilder(self._subject, now - DAY, now + DAY, [], [revoked])

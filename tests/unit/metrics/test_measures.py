@@ -110,6 +110,7 @@ def test_every_state_machine_counts_the_metrics_listed_for_its_layer(layer: str)
     machine = make_machine(Peer(layer, 3), 1, writes)
     measures.waits = getattr(machine, "waits", None)
     gauges = machine.gauges() | measures.totals() | {"view_epoch": 7}
+    gauges["client_trust_expires_seconds"] = 1
     gauges["certificate_expires_seconds"] = gauges["lanes_certificate_expires_seconds"] = 1  # normally set by the actor
     found = list(series_of(layer, 3, gauges, measures.histograms()))
     expected = {metric.name for metric in METRICS if layer in metric.layers}

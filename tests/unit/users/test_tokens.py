@@ -11,12 +11,12 @@ import pytest
 
 from cluster.errors import ConfigError
 from cluster.users.document import users_from
-from cluster.users.tokens import TokenError, TokenHolder
+from cluster.users.tokens import TokenError
 from tests.support.users.tokens import CLAIMS, NOW_S, judge, keys, public, token, unsigned
 
 
 def test_a_token_carries_user_role_and_expiry() -> None:
-    assert judge().validate(token(), NOW_S * 1000) == TokenHolder("ana", ("district",), (NOW_S + 600) * 1000)
+    assert judge().validate(token(), NOW_S * 1000)[:3] == ("ana", ("district",), (NOW_S + 600) * 1000)
 
 
 @pytest.mark.parametrize(("name", "algorithm"), [("RS", "RS256"), ("RS", "PS384"), ("ES", "ES256"), ("Ed", "EdDSA")])

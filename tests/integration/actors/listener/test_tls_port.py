@@ -18,7 +18,7 @@ from unittest.mock import Mock
 import pytest
 from cryptography import x509
 
-from actors.listener import certificate_files, handshakes
+from actors.listener import der, handshakes
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.client_socket import ClientSocket
 from actors.listener.clients import Clients
@@ -325,7 +325,7 @@ def test_the_end_of_a_certificate_is_read_as_the_library_reads_it(authority: Aut
     for expired in (False, True):
         certificate, _ = authority.certificate("a-name.example", LOOPBACK, expired=expired)
         text = certificate.read_text() + authority.file.read_text()
-        found = [certificate_files._validity(one)[1] for one in certificate_files.certificates_in(text)]
+        found = [der.Certificate.of(one).end_s for one in der.blocks_in(text)]
         ends = [one.not_valid_after_utc.timestamp() for one in x509.load_pem_x509_certificates(text.encode())]
         assert found == ends
 
