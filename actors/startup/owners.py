@@ -223,6 +223,10 @@ def _take(disk: Disk, folder: str, owner: Owner, config: Config, setting: str) -
         )
     if found == owner or not owner.id:
         return
+    if found is not None and found.id != owner.id and not is_inside:
+        log.warning(
+            "%s was written by a cluster %r with other data, on %s; continuing it", disk, found.name, found.host
+        )
     if isinstance(disk, LocalDisk):  # `write_whole` loads pyarrow, which the launcher does without
         (disk.root / folder).mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(disk.root / path, msgspec.json.encode(owner), mode=0o644, keeps_owner=True)
@@ -240,8 +244,8 @@ def _continues(owner: Owner, found: Owner) -> bool:
         return has_name or not _is_configured(recorded_owner(original) or found)
     if owner.id == found.id:
         return has_name or bool(found.directory)  # in a store, another name is another schema
-    # It has lost its data directory, or it is a command on a machine without one.
-    return has_name and (owner.host == found.host or not owner.id)
+    # It has lost its data directory, as a container without a volume does, or it is a command on a machine without one.
+    return has_name and (owner.host == found.host or owner.directory == found.directory != "" or not owner.id)
 
 
 def _is_elsewhere(recorded: Owner, owner: Owner) -> bool:

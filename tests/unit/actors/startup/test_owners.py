@@ -69,7 +69,10 @@ def test_a_cluster_is_renamed_in_a_new_container_or_moved_to_another_machine(sta
     start("new/a.yaml", "city")
 
 
-def test_a_cluster_that_has_lost_its_directory_continues_its_output(start, live):
+@pytest.mark.parametrize("host", [None, "next-container"])
+def test_a_cluster_that_has_lost_its_directory_continues_its_output(start, live, monkeypatch, host):
+    if host:
+        monkeypatch.setattr(socket, "gethostname", lambda: host)
     shutil.rmtree(live.directory)
     with pytest.raises(ForeignDataError):
         start("live/a.yaml", "trial")
