@@ -57,6 +57,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
     ),
     "Security": (
         CommandEntry("user", "user", "Manage users and their roles."),
+        CommandEntry("clients", "clients", "List and disconnect clients, and delete their sessions."),
         CommandEntry("tls", "tls", "Generate and renew TLS certificates."),
         CommandEntry("import", "importing", "Convert another broker's configuration."),
     ),

@@ -8,9 +8,11 @@ async with launch(config) as broker:
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from typing import Any, cast
 
 import msgspec
@@ -24,6 +26,7 @@ from cluster.messages.conditions import RetiredDevice, definition_warning
 from cluster.messages.documents import (
     ClientList,
     ClusterStatus,
+    DeletedSessions,
     Document,
     EndedSessions,
     OperationStatus,
@@ -34,15 +37,31 @@ from cluster.messages.documents import (
     WhyFacts,
 )
 from cluster.messages.ids import subscription_id
+from cluster.messages.operators import EndClients
 
 POLL_S = 0.05
 DRAIN_POLL_S = 0.2
 TAKEOVER_S = 60.0
 """How long a caller that waits for a drain or for rebalancing tolerates the absence of a coordinator."""
+BUSY_S = 30.0
+"""How long a disconnect or a deletion waits for a session that moves, or for a connection point that is down."""
+EXAMPLES = 20
 
 Question = OperatorRequest | StatusRequest
 Ask = Callable[[Question], Awaitable[Answer | Status]]
 """A function that sends a request to the coordinator and returns the reply, or raises KittiwakeError."""
+
+_author: ContextVar[str] = ContextVar("author", default="")
+
+
+@contextlib.contextmanager
+def acting_for(author: str) -> Iterator[None]:
+    """Have the changes that the current task requests within the block logged under this name."""
+    token = _author.set(author)
+    try:
+        yield
+    finally:
+        _author.reset(token)
 
 
 class Admin:
@@ -54,9 +73,13 @@ class Admin:
 
     Args:
         begun: Called with each operation that `scale` starts.
+        by: The name under which the changes are logged, unless `acting_for` gives another.
     """
 
-    def __init__(self, ask: Ask, begun: Callable[[OperationStatus], None] = lambda operation: None) -> None:
+    def __init__(
+        self, ask: Ask, begun: Callable[[OperationStatus], None] = lambda operation: None, *, by: str = "Python"
+    ) -> None:
+        self._by = by
         self._ask = ask
         self._begun = begun
 
@@ -227,20 +250,94 @@ class Admin:
         """
         return await self._request("busiest", {"top": top})
 
-    async def clients(self, prefix: str = "", order: str = "waiting", top: int = 100) -> ClientList:
-        """List the first `top` (1 to 100) clients and durable sessions whose id starts with `prefix`.
+    async def clients(
+        self,
+        prefix: str = "",
+        order: str = "waiting",
+        top: int = 100,
+        *,
+        search: str = "",
+        connected: bool | None = None,
+    ) -> ClientList:
+        """List the first `top` (1 to 1,000) clients and durable sessions whose id starts with `prefix`.
 
         Rates are measured since a previous call 1 to 30 s earlier, and are None without one. A client whose id equals
         the prefix also has `filters`, for its first 100 subscriptions.
 
         Args:
             order: `waiting` (unconsumed notifications), `dropped` or `rate`, all descending; or `name`.
+            search: Text that a client's id or IP address must contain.
+            connected: True lists only connected clients, and False only offline sessions.
 
         Returns:
             A dict with the `clients`, the `total` number of matching clients, how many of them are `behind` in
                 consuming their queue or are `holding` up publishers, and the unreachable (`missing`) connection points.
         """
-        return cast(ClientList, await self._request("clients", {"prefix": prefix, "order": order, "top": top}))
+        arguments: Document = {"prefix": prefix, "order": order, "top": top}
+        if search or connected is not None:  # a cluster of an earlier release refuses these keys
+            arguments |= {"search": search, "connected": connected}
+        return cast(ClientList, await self._request("clients", arguments))
+
+    async def disconnect(self, client_id: str) -> bool:
+        """End a client's connection as if it had been lost, and return whether the client was connected."""
+        return bool((await self._end_clients(EndClients("disconnect", client_id), {}))["ended"])
+
+    async def delete_session(self, client_id: str) -> int | None:
+        """Disconnect a client and delete its session. Return its number of unread notifications, or None if unknown.
+
+        Raises:
+            KittiwakeError: The session belongs to a sink, a condition, a worker group or the cluster.
+        """
+        unread: int | None = (await self._end_clients(EndClients("delete", client_id), {}))["ended"].get(client_id)
+        return unread
+
+    async def delete_sessions(self, prefix: str, *, offline: bool = False, preview: bool = False) -> DeletedSessions:
+        """Delete all sessions whose client id starts with `prefix`, in batches, and disconnect their clients.
+
+        The sessions of sinks, conditions, worker groups, links and the cluster are kept.
+
+        Args:
+            offline: Whether to keep the sessions of connected clients.
+            preview: Whether only to return what would be deleted.
+
+        Returns:
+            A dict with the number of `sessions` and of their `unread` notifications, the first client ids as
+                `examples`, and the number of `internal` sessions that are kept. A preview also has the number of
+                `connected` clients.
+
+        Raises:
+            KittiwakeError: A session or a connection point stayed unavailable. Repeat the call to delete the rest.
+        """
+        request, ended = EndClients("preview" if preview else "delete", prefix, True, offline), dict[str, int]()
+        first = answer = await self._end_clients(request, ended)
+        while answer["last"] is not None:
+            answer = await self._end_clients(msgspec.structs.replace(request, after=answer["last"]), ended)
+        result = {"examples": sorted(ended)[:EXAMPLES], "internal": first["internal"]}
+        if preview:
+            return cast(DeletedSessions, result | {key: first[key] for key in ("sessions", "unread", "connected")})
+        return cast(DeletedSessions, result | {"sessions": len(ended), "unread": sum(ended.values())})
+
+    async def _end_clients(self, request: EndClients, ended: dict[str, int]) -> Document:
+        """Repeat a request until it has reached its sessions. Add them to `ended`, with their unread notifications."""
+        clock = asyncio.get_running_loop().time
+        deadline_s = clock() + BUSY_S
+        while True:
+            begun_s = clock()
+            try:
+                answer = await self._request("end_clients", request)
+                ended |= answer["ended"]
+                is_found = bool(ended) and not request.is_prefix  # asking again could hit the client's next session
+                if is_found or not (answer["busy"] or answer["missing"]):
+                    await asyncio.sleep(0 if answer["last"] is None else clock() - begun_s)  # half the time is free
+                    return answer
+                if clock() > deadline_s:
+                    missing, busy = ", ".join(answer["missing"]), "a session is moving, or the store does not answer"
+                    raise KittiwakeError(f"no answer from {missing}" if missing else busy)
+            except KittiwakeError as error:
+                if not request.is_prefix or request.action == "preview" or not (ended or request.after):
+                    raise
+                raise KittiwakeError(f"{error}; {len(ended):,} sessions were deleted, so repeat the request") from error
+            await asyncio.sleep(DRAIN_POLL_S)
 
     async def usage(self) -> UsageList:
         """Return the resource usage of each user with a session, and the limits that the user has reached.
@@ -576,7 +673,7 @@ class Admin:
         raise KittiwakeError(f"the coordinator knows no operation {number} any more")
 
     async def _request(self, command: str, arguments: object) -> Document:
-        answer = await self._ask(OperatorRequest(command, msgspec.json.encode(arguments)))
+        answer = await self._ask(OperatorRequest(command, msgspec.json.encode(arguments), _author.get() or self._by))
         assert isinstance(answer, Answer), f"{type(answer).__name__} instead of an Answer"
         if answer.error:
             raise RefusedError(answer.error, code=answer.code) if answer.code else KittiwakeError(answer.error)

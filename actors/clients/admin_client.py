@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from actors.process.logs import account
 from actors.runtime.lane_sockets import LaneSockets
 from actors.runtime.transport import Identity, LaneProtocol
 from actors.startup.run_files import RunFile, is_process, read_run_file
@@ -75,7 +76,7 @@ def admin_of(run: RunFile, *, warns: bool = True, config: Config | None = None) 
                 why = f"{run.host}:{run.port}: {why}{lookup_failure or advice}"
             raise KittiwakeError(f"the coordinator of {run.name!r} does not answer: {why}") from error
 
-    return Admin(ask, _warn) if warns else Admin(ask)
+    return Admin(ask, _warn, by=account()) if warns else Admin(ask, by=account())
 
 
 def _relocate(config: Config, run: RunFile) -> RunFile:

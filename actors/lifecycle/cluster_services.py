@@ -30,6 +30,7 @@ from actors.storage.users_file import users_warnings
 from actors.supervision.spares import in_own_thread
 from actors.supervision.succession import wait_for_port
 from actors.supervision.supervisor import STOP_S
+from cluster.admin import acting_for
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.installation import import_own
@@ -145,7 +146,9 @@ class ClusterServices:
         except ConfigError as error:
             await self._admin.users(failed=str(error))
         else:
-            await self._admin.users(encoded, failed="\n".join(damage), revision=stored.revision)
+            is_edited = digest != self._users_digest  # or else a missing user's day has ended
+            with acting_for(stored.by if is_edited and stored.by else SOURCE):
+                await self._admin.users(encoded, failed="\n".join(damage), revision=stored.revision)
         self._users_digest, self._users_end_ms = digest, next_end_ms(stored.listed, now_ms)
 
     async def _keep_record(self) -> None:

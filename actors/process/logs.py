@@ -7,8 +7,11 @@ Writes to stderr do not block, because each server guards its streams (`streams.
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import logging
+import os
+import pwd
 import re
 import socket
 import sys
@@ -68,6 +71,17 @@ def forward(line: str, source: str) -> None:
         _print(line)
     elif line.strip():
         log.warning("%s: %s", source, line)
+
+
+@functools.cache
+def account() -> str:
+    """Return `USER@HOST` for the log of changes. Under `sudo`, the name of whoever has called it follows."""
+    try:
+        user = pwd.getpwuid(os.getuid()).pw_name
+    except KeyError:  # a container's user may have no name
+        user = f"uid {os.getuid()}"
+    sudo = f" (sudo by {caller})" if (caller := os.environ.get("SUDO_USER")) else ""
+    return f"{user}@{socket.gethostname()}{sudo}"
 
 
 def timestamp(seconds: float) -> str:

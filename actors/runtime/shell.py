@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Protocol
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.clients import Clients
 from actors.listener.gathering import Pace
+from actors.process.logs import AUDIT
 from actors.runtime.busy_time import busy_time
 from actors.runtime.filter_worker import Worker
 from actors.runtime.garbage import collect_while_idle
@@ -508,8 +509,9 @@ class Shell:
             case ReadPast():
                 assert self.read_past is not None, "only connection points read the output"
                 self.read_past(instruction)
-            case Log(text, is_routine):
-                log.log(logging.INFO if is_routine else logging.WARNING, "%s: %s", self._own.peer, text)
+            case Log(text, is_routine, is_change):
+                level = logging.INFO if is_routine else logging.WARNING
+                log.log(level, "%s: %s", self._own.peer, text, extra=AUDIT if is_change else None)
             case (
                 AppendOutput()
                 | NameOutputClients()

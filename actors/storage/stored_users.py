@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from actors.process.logs import account
 from actors.storage.database import StoreError
 from actors.storage.listed_users import ListedUsers
 from actors.storage.shared_store import SharedStore, open_store, read_document
@@ -40,6 +41,8 @@ class StoredUsers(msgspec.Struct, frozen=True):
     """The hashes of the local users files that were copied to the store."""
     listed: dict[str, Listed] = {}
     """Whom the text has listed so far (`cluster/users/missing.py`)."""
+    by: str = ""
+    """Who has made the last change. The coordinator may read it here before that command's request arrives."""
 
     def parse(self) -> tuple[UsersDocument, list[str]]:
         """Return the users, and a message for each referenced file that the store lacks. Raises ConfigError."""
@@ -76,7 +79,7 @@ def change_users(store: SharedStore, change: Callable[[StoredUsers], StoredUsers
         after = change(before)
         if after == before:
             return before
-        after = msgspec.structs.replace(after, revision=before.revision + 1)
+        after = msgspec.structs.replace(after, revision=before.revision + 1, by=account())
         if store.replace(USERS, content, msgspec.json.encode(after)):
             return after
 

@@ -23,7 +23,7 @@ import msgspec
 
 from actors.storage.listed_users import ListedUsers
 from actors.storage.locks import UNSUPPORTED
-from cluster.admin import Admin
+from cluster.admin import Admin, acting_for
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import Stamp, replace_file, stamp_of
@@ -177,9 +177,8 @@ class UsersFile:
                 document, warnings = await asyncio.to_thread(self._listed.update, document)
                 for warning in warnings:
                     self._say(f"{self._path}: {warning}")
-                state = await admin.users(encode(document), failed=self._error)
-                if self._version is not None and state["version"] != self._version:
-                    self._say(f"{self._path} has changed, and its users are now in effect")
+                with acting_for(f"an edit of {self._path}"):
+                    state = await admin.users(encode(document), failed=self._error)
         self._version, self._must_resend = state["version"], False
 
     def _warn(self, document: UsersDocument) -> None:

@@ -216,7 +216,8 @@ class Autoscaling:
 
         def ask() -> list[Instruction]:
             nonlocal answer
-            answer, instructions = self._machine.ask(OperatorRequest(command, msgspec.json.encode(arguments)))
+            request = OperatorRequest(command, msgspec.json.encode(arguments), "the autoscaler")
+            answer, instructions = self._machine.ask(request)
             return instructions
 
         self._shell.act(ask)
@@ -232,8 +233,6 @@ class Autoscaling:
             return
         self._operation = msgspec.json.decode(answer.document)["operation"]
         self._controller.accepted(self._operation)
-        text = " ".join(f"{layer}={size}" for layer, size in resizing.arguments.items())
-        log.warning("the autoscaler scales: %s (operation %d)", text, self._operation)
         operation = self._machine.operation(self._operation)
         if operation is not None and operation.strategy == "stop_swap":
             log.warning(STOP_SWAP_STOPS)

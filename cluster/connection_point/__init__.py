@@ -7,6 +7,7 @@ Each entry imports only those below it. `tests/test_layering.py` checks that, an
     peer_messages       dispatches the messages of other slices and of the coordinator
     view_changes        applies view changes and recoveries
     reloading           applies a reloaded configuration
+    ending_clients      disconnects clients and deletes sessions for an operator
     inspection/         read-only queries for operators and metrics
     endpoints/          turns the input of SDK, MQTT and forwarded clients into frames, and schedules them fairly
     client_requests     dispatches those frames

@@ -9,6 +9,7 @@ import msgspec
 
 from cluster.connection_point.conditions.running import RunningConditions
 from cluster.connection_point.durable_lifecycle.operator_requests import change_sessions
+from cluster.connection_point.ending_clients import end_clients
 from cluster.connection_point.endpoints.arrivals import ConnectionArrivals
 from cluster.connection_point.endpoints.forwarded_clients import ForwardedClients
 from cluster.connection_point.endpoints.turns import Turns
@@ -342,6 +343,8 @@ class PeerMessages:
                 self._out.append(Send(peer, Explained(question, entries)))
             case ChangeSessions(command="sink_barrier"):
                 parts.sink_barriers.answer(message, self._view_changes.recovered)
+            case ChangeSessions(command="end_clients"):
+                end_clients(message, parts)
             case ChangeSessions():
                 change_sessions(
                     message,

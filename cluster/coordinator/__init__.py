@@ -60,6 +60,7 @@
     waits              finds out how long messages wait inside the broker
     slowing            reports why publishers are slowed
     health             collects the facts for the health verdict
+    change_log         logs each change, with who made it
     requests           dispatches operator requests
 
 Each component receives its dependencies as constructor arguments.

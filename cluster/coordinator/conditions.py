@@ -21,6 +21,7 @@ from cluster.conditions.definition import check_device, check_request, read_defi
 from cluster.conditions.parts import part_id, part_ids, parts_of, why_undivided
 from cluster.conditions.placement import GATEWAYS_GAUGE, SUMMARISING_GAUGE
 from cluster.config import Config
+from cluster.coordinator.change_log import log_change
 from cluster.coordinator.definitions import DefinitionList
 from cluster.coordinator.divisions import DivisionPlanner
 from cluster.coordinator.operations import Operations
@@ -181,20 +182,26 @@ class ConditionKeeper:
                 self._send(peer, ConditionAnswer(request.number, [], retired=rules))
 
         self._retirements.start(request.device, request.definition.name, self._shared.now_ms, reply)
+        self._log_retirement(request.by, request.device, request.definition.name)
         if not request.definition.name:
             self._store_retired(request.device, request.at_s)
+
+    def _log_retirement(self, by: str, device: Device, name: str) -> None:
+        rules = f"the condition {name!r}" if name else "all rules"
+        log_change(self._shared, by, f"retired the device {device!r:.1000} in {rules}")
 
     def _store_retired(self, device: Device, at_s: float) -> None:
         others = [one for one in self._shared.stored.retired if one.device != device]
         self._shared.stored.retired = [*others, RetiredDevice(device, at_s)][-RETIRED_KEPT:]
         self._shared.persist()
 
-    def _retire_for_operator(self, command: ConditionsCommand) -> dict[str, Any]:
+    def _retire_for_operator(self, command: ConditionsCommand, by: str) -> dict[str, Any]:
         number = command.retirement
         if not self._retirements.knows(number):
             check_device(command.device)
             self._list.check_retirement(Definition(command.name))
             number = self._retirements.start(command.device, command.name, self._shared.now_ms)
+            self._log_retirement(by, command.device, command.name)
             if not command.name:
                 self._store_retired(command.device, command.at_s)
             self._advance()
@@ -213,13 +220,13 @@ class ConditionKeeper:
         )
         return []
 
-    def answer(self, arguments: bytes) -> dict[str, Any]:
+    def answer(self, arguments: bytes, by: str) -> dict[str, Any]:
         """Serve `Admin.conditions` without waiting for the change to apply. Raises KittiwakeError or DecodeError."""
         command = msgspec.json.decode(arguments or b"{}", type=ConditionsCommand)
         if command.action == "retired":
             return {"retired": self._shared.stored.retired}
         if command.action == "retire":
-            return self._retire_for_operator(command)
+            return self._retire_for_operator(command, by)
         former = self._generation_of(command.name)
         if command.action == "remove":
             if not self._change(command, Definition(command.name)):

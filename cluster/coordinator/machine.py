@@ -33,6 +33,7 @@ from cluster.config import Config
 from cluster.coordinator.arrivals import ProcessArrivals
 from cluster.coordinator.attributes import AttributeQueries
 from cluster.coordinator.balancing import Balancing
+from cluster.coordinator.change_log import CLUSTER, ChangeLog
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.demand import Demand
 from cluster.coordinator.drains import Drains
@@ -77,6 +78,7 @@ from cluster.messages import (
     AskSeen,
     ClientBegan,
     ClientsClosed,
+    ClientsEnded,
     ClientsMoved,
     ClientsStay,
     ClockSetBack,
@@ -158,6 +160,7 @@ class Coordinator:
     ) -> None:
         shared = self._shared = SharedState(config, stored or StoredState(), now_ms)
         self._stores_all_in = config.output.path if config.output.all else None
+        self._changes = ChangeLog(shared)
         if awaits_users:
             shared.stored.users = None
         if cold:
@@ -335,7 +338,7 @@ class Coordinator:
             self._shared.persist()
         self._conditions.start()
         self._arrivals.start(cold=self._cold)
-        return self._pop_instructions()
+        return self._pop_instructions("the configuration")
 
     def handle(self, event: Event) -> list[Instruction]:
         """Process one event, and return the instructions to execute in order."""
@@ -380,6 +383,7 @@ class Coordinator:
                 self._conditions.tick()
                 self.groups.tick()
                 self._unread.tick()
+                self._changes.log_deletions()
                 if self._partition_homes is not None:
                     self._partition_homes.tick(self.groups.stored)
                 if shared.view is not None and shared.view.epoch == self._stale_epoch and self._operations.is_idle:
@@ -388,13 +392,17 @@ class Coordinator:
                 self.has_served = self.has_served or self.calm
         if shared.holds_publishers:
             self._gate.advance()
-        return self._pop_instructions()
+        message = event.message if isinstance(event, Received) else None
+        return self._pop_instructions(
+            message.by if isinstance(message, OperatorRequest | ConditionRequest) else CLUSTER
+        )
 
     def _is_current(self, peer: Peer, incarnation: int) -> bool:
         record = self._shared.records.get(peer)
         return record is not None and record.incarnation == incarnation
 
-    def _pop_instructions(self) -> list[Instruction]:
+    def _pop_instructions(self, by: str = CLUSTER) -> list[Instruction]:
+        self._changes.record(by, self._operations.history)
         out, self._shared.out = self._shared.out, []
         return out
 
@@ -415,6 +423,8 @@ class Coordinator:
                 self._arrivals.installed(peer, message)
             case Rebuilt():
                 self._recoveries.answered(peer, message)
+            case ClientsEnded():
+                self._changes.clients_ended(message)
             case Explained():
                 self._shared.out += self._queries.answered(peer, message)
             case (
@@ -474,7 +484,8 @@ class Coordinator:
         self._shared.state = State.STOPPING
         for peer, record in self._shared.records.items():
             record.is_closing = peer.layer == CONNECTION_POINT and record.join is not None
-        return [
+        self._changes.log_deletions(quiet_ms=0)
+        return self._pop_instructions() + [
             Send(peer, DisconnectClients())
             for peer, record in sorted(self._shared.records.items())
             if record.is_closing
@@ -508,7 +519,7 @@ class Coordinator:
             except TargetError as error:
                 return Answer(b"", str(error)), self._pop_instructions()
         answer = self._requests.answer(request, self.autoscaler, "the autoscaler has asked for it")
-        return answer, self._pop_instructions()
+        return answer, self._pop_instructions(request.by)
 
     def operation(self, number: int) -> Operation | None:
         """Return the scaling operation with this number, or None if it is not in the history."""

@@ -89,8 +89,6 @@ class Operations:
         operation.placement, operation.cause = placement, cause
         self.history = [*self.history, operation][-HISTORY:]
         shared.persist(operation)
-        if placement is not None:
-            shared.out.append(Log(f"starting a {placement} (operation {operation.number}): {cause}"))
         return operation
 
     def end(self, state: str, reason: str | None = None) -> None:

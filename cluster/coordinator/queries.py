@@ -27,6 +27,7 @@ from cluster.messages import (
     ListUnreadPayloads,
     ListUsage,
     Message,
+    OperatorRequest,
     Peer,
     Send,
     TraceClient,
@@ -34,6 +35,8 @@ from cluster.messages import (
 )
 from cluster.messages.documents import ClientList, Document, EndedSessions, PayloadProblems, TraceEntries, UsageList
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
+from cluster.messages.operators import EndClients
+from cluster.users.names import service_of
 from cluster.users.usage import Usage
 from cluster.wire.dead_letters import ResentLetter
 from cluster.wire.sink_queues import MarksRequest
@@ -41,14 +44,22 @@ from cluster.wire.sink_queues import MarksRequest
 ANSWER_MS = 2_000
 """The timeout for a connection point's reply; shorter than the timeout of the operator's command."""
 OPEN_MAX = 64
-CLIENTS_MAX = 100
+CLIENTS_MAX = 1000
 SESSION_COMMANDS: dict[str, type] = {
     "resend": list[ResentLetter],
     "end_sink_sessions": set[str],
     "sink_marks": MarksRequest,
     "sink_barrier": str,
+    "end_clients": EndClients,
 }
 """The commands for durable sessions, each with the type of its arguments."""
+_DELETED_BY = {
+    "condition": "belongs to a condition; `kittiwake condition remove` deletes it",
+    "sink": "belongs to a sink; remove the sink from the configuration, and run `kittiwake sink prune`",
+    "group": "is a partition of a worker group, and is deleted only with its group",
+    "cluster": "belongs to the cluster itself",
+}
+"""Why an operator cannot delete each kind of internal session. A retired link's session can be, by its full id."""
 
 
 class Why(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -66,7 +77,9 @@ class ClientsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     prefix: Annotated[str, msgspec.Meta(max_length=1_000)] = ""
     order: Literal["waiting", "dropped", "rate", "name"] = "waiting"
-    top: Annotated[int, msgspec.Meta(ge=1, le=CLIENTS_MAX)] = CLIENTS_MAX
+    top: Annotated[int, msgspec.Meta(ge=1, le=CLIENTS_MAX)] = 100
+    search: Annotated[str, msgspec.Meta(max_length=1_000)] = ""
+    connected: bool | None = None
 
 
 class TraceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -140,10 +153,10 @@ class Queries:
         ]
 
     def ask_all(
-        self, operator: Peer, command: str, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
+        self, operator: Peer, request: OperatorRequest, points: Mapping[Peer, str | None], now_ms: int
     ) -> list[Instruction]:
         """Start any other query than `why`. Raises the same errors as `ask`."""
-        query, joined = _query_for(command, arguments, self._last_id + 1)
+        query, joined = _query_for(request, self._last_id + 1)
         self._check_limit()
         asked = {peer for peer, trouble in points.items() if trouble is None}
         join = partial(joined, [str(peer) for peer in sorted(points.keys() - asked)])
@@ -186,8 +199,9 @@ class Queries:
         return Send(query.operator, Answer(b"", f"{reason} {', '.join(map(str, sorted(query.waits)))}"))
 
 
-def _query_for(command: str, arguments: bytes, number: int) -> tuple[Message, Callable[..., Mapping[str, object]]]:
+def _query_for(asked: OperatorRequest, number: int) -> tuple[Message, Callable[..., Mapping[str, object]]]:
     """Return the message for the connection points, and the function that merges their replies."""
+    command, arguments = asked.command, asked.arguments
     if command == "usage":
         return ListUsage(number), _joined_usage
     if command == "payloads":
@@ -197,10 +211,26 @@ def _query_for(command: str, arguments: bytes, number: int) -> tuple[Message, Ca
         return TraceClient(number, trace.trace, trace.client_id), _joined_traces
     if command == "clients":
         request = msgspec.json.decode(arguments or b"{}", type=ClientsRequest)
-        return ListClients(number, request.prefix, request.order, request.top), partial(_joined_clients, request)
-    msgspec.json.decode(arguments, type=SESSION_COMMANDS[command])
+        query = ListClients(number, request.prefix, request.order, request.top, request.search, request.connected)
+        return query, partial(_joined_clients, request)
+    decoded: object = msgspec.json.decode(arguments, type=SESSION_COMMANDS[command])
+    if isinstance(decoded, EndClients):
+        _check_not_internal(decoded)
+        return ChangeSessions(number, command, arguments, asked.by), _joined_batches
     joins = {"resend": _joined_outcomes, "sink_marks": _joined_marks, "sink_barrier": _joined_barriers}
     return ChangeSessions(number, command, arguments), joins.get(command, _joined_ends)
+
+
+def _check_not_internal(request: EndClients) -> None:
+    service = "" if request.is_prefix else service_of(request.client_id)
+    if service == "condition" or (request.action != "disconnect" and service in _DELETED_BY):
+        raise TargetError(f"{request.client_id!r} {_DELETED_BY[service]}")
+
+
+def _joined_batches(missing: list[str], answers: list[Document]) -> Document:
+    totals = {key: sum(one.get(key, 0) for one in answers) for key in ("sessions", "connected", "unread", "internal")}
+    last = min((one["last"] for one in answers if one["last"] is not None), default=None)
+    return {**_joined_ends(missing, answers), **totals, "last": last}
 
 
 def _joined_facts(answers: list[Document]) -> Document:

@@ -345,9 +345,8 @@ class Rebalancing:
                 self._shared.out.append(Log(f"connection_point {slot} stays, so that no message is missed: {cause}"))
             elif not closes_port:
                 with contextlib.suppress(TargetError):  # the run then ends as uneven, and names the clients
-                    number = self._scaling.relocate(Peer(CONNECTION_POINT, slot), cause)
+                    self._scaling.relocate(Peer(CONNECTION_POINT, slot), cause)
                     self._no_replacement_until_ms = now_ms + REPLACE_EVERY_MS
-                    self._shared.out.append(Log(f"replacing connection_point {slot} (operation {number}): {cause}"))
                     return True
         return False
 

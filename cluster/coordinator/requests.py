@@ -8,6 +8,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from cluster.config.changes import PIPELINE_TABLES
+from cluster.coordinator.change_log import log_change
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.drains import Drains
 from cluster.coordinator.health import HealthWatch
@@ -84,6 +85,7 @@ class OperatorRequests:
                 case "abort":
                     document = self._scaling.abort()
                     self._drains.aborted()
+                    log_change(self._shared, request.by, f"aborted operation {document['operation']}")
                 case "drain":
                     document = self._drains.answer(arguments)
                 case "rebalance":
@@ -95,13 +97,16 @@ class OperatorRequests:
                             "`kittiwake transitions` lists the changes that it has made by itself"
                         )
                     document = autoscaler(arguments)
+                    if (action := arguments.get("action")) != "explain":
+                        state = arguments["mode"] if action == "mode" else action
+                        log_change(self._shared, request.by, f"set the autoscaler to {state!r}")
                 case "busiest":
                     document = self._busiest(arguments)
                 case "transitions":
                     operations = [self._operations.with_duration(one) for one in self._operations.history]
                     document = {"operations": msgspec.to_builtins(operations)}
                 case "conditions":
-                    document = self._conditions.answer(request.arguments)
+                    document = self._conditions.answer(request.arguments, request.by)
                 case "burst":
                     document = self.referrals.answer(request.arguments)
                 case "sinks":
@@ -147,7 +152,7 @@ class OperatorRequests:
             if request.command == "why":
                 asked = self._queries.ask(operator, arguments, shared.sessions, self._unreachable, shared.now_ms)
             else:
-                asked = self._queries.ask_all(operator, request.command, arguments, points, shared.now_ms)
+                asked = self._queries.ask_all(operator, request, points, shared.now_ms)
             if request.command == "end_sink_sessions":
                 self._mutes.prune(msgspec.json.decode(arguments, type=list[str]))
         except (TargetError, msgspec.DecodeError) as error:

@@ -161,6 +161,8 @@ class ConditionRequest(Message, frozen=True, array_like=True, tag=114, gc=False)
     at_s: float = 0.0
     """The Unix time of the request."""
     place: str | None = None
+    by: str = ""
+    """The client that makes the request, for the log of changes."""
 
 
 class ConditionAnswer(Message, frozen=True, array_like=True, tag=115, gc=False):

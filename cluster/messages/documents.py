@@ -186,6 +186,14 @@ class EndedSessions(QueryResult):
     busy: int
 
 
+class DeletedSessions(TypedDict):
+    sessions: int
+    unread: int  # their unread notifications
+    examples: list[str]  # the first client ids
+    connected: NotRequired[int]  # only in a preview
+    internal: int  # the sessions with the prefix that are kept
+
+
 class SubscriptionFacts(TypedDict):
     id: int
     number: int

@@ -101,6 +101,8 @@ class Log(NamedTuple):
     text: str
     is_routine: bool = False
     """Whether the line is information instead of a warning."""
+    is_change: bool = False
+    """Whether the line records a change (`coordinator/change_log.py`), and so is never left to a summary."""
 
 
 class ServeClients(NamedTuple):

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Literal
+
+import msgspec
+
 from cluster.messages.base import Message
 
 
@@ -21,6 +25,8 @@ class OperatorRequest(Message, frozen=True, array_like=True, tag=64, gc=False):
     command: str
     """One of scale, plan, abort, transitions, busiest, autoscaler, users, why and clients."""
     arguments: bytes
+    by: str = ""
+    """Who makes the request, for the log of changes."""
 
 
 class Answer(Message, frozen=True, array_like=True, tag=65, gc=False):
@@ -53,6 +59,9 @@ class ListClients(Message, frozen=True, array_like=True, tag=120, gc=False):
     order: str
     """The sort order: waiting, dropped, rate or name."""
     top: int
+    search: str = ""
+    """Text that the client's id or address must contain."""
+    connected: bool | None = None  # None lists both connected clients and offline sessions
 
 
 class ListUsage(Message, frozen=True, array_like=True, tag=127, gc=False):
@@ -73,9 +82,31 @@ class ChangeSessions(Message, frozen=True, array_like=True, tag=200, gc=False):
     question: int
     """The query id, echoed in the reply."""
     command: str
-    """`resend`, `sink_marks`, `sink_barrier` or `end_sink_sessions`."""
+    """`resend`, `sink_marks`, `sink_barrier`, `end_sink_sessions` or `end_clients`."""
     arguments: bytes
     """The request's JSON arguments, which the coordinator has validated."""
+    by: str = ""  # as in the OperatorRequest
+
+
+class EndClients(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The arguments of `end_clients`; see `Admin.disconnect` and `Admin.delete_sessions`."""
+
+    action: Literal["disconnect", "delete", "preview"]
+    client_id: Annotated[str, msgspec.Meta(min_length=1, max_length=1_000)]
+    is_prefix: bool = False
+    offline: bool = False
+    """Whether the prefix selects only sessions without a connection."""
+    after: str = ""
+    """The prefix selects only ids above this one, so that a client that returns is not deleted again and again."""
+
+
+class ClientsEnded(Message, frozen=True, array_like=True, tag=201, gc=False):
+    """Connection point to coordinator, for its log: what `end_clients` has done, even if the query has timed out."""
+
+    by: str
+    request: EndClients
+    unread: dict[str, int]
+    """The number of unread notifications of each affected client."""
 
 
 class TraceClient(Message, frozen=True, array_like=True, tag=230, gc=False):
@@ -105,6 +136,7 @@ OperatorMessage = (
     | ListUnreadPayloads
     | ListUsage
     | ChangeSessions
+    | ClientsEnded
     | TraceClient
     | Explained
 )

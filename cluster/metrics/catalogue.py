@@ -240,9 +240,9 @@ DELIVERY = (
     _counter(
         "unread_deleted",
         CONNECTION_POINT,
-        "Unread notifications that were deleted: their durable session has `expired`, was `deleted` with its group, "
-        "was `removed` with its sink, condition or user, or was `ended` by its client; or the client has "
-        "`unsubscribed`, or has `disconnected` without a durable session.",
+        "Unread notifications that were deleted: their durable session has `expired`, was `deleted` by an "
+        "operator or with its group, was `removed` with its sink, condition or user, or was `ended` by its client; or "
+        "the client has `unsubscribed`, or has `disconnected` without a durable session.",
         {
             cause: f"unread_{cause}"
             for cause in ("expired", "deleted", "removed", "ended", "unsubscribed", "disconnected")

@@ -68,6 +68,7 @@ with an error ends them for good.
 _DISCONNECTS = {
     **dict.fromkeys(("login", "expired", "client_id"), Reason.NOT_AUTHORIZED),
     "taken_over": Reason.SESSION_TAKEN_OVER,
+    "operator": Reason.ADMINISTRATIVE_ACTION,
     "durable": Reason.QUOTA_EXCEEDED,
     "too_large": Reason.PACKET_TOO_LARGE,
     "over_credit": Reason.MESSAGE_RATE_TOO_HIGH,

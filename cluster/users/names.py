@@ -11,6 +11,7 @@ from typing import Final
 
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.config.sinks import SESSION_PREFIX
+from cluster.wire.groups import MARK, group_of
 from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX, SHARED_PREFIX
 
 NAME: Final = re.compile(r"[A-Za-z0-9._@:|-]{1,64}")
@@ -23,6 +24,9 @@ RESERVED_NAMES: Final = ("condition", "link", INTERNAL_USER)
 """User names reserved for the cluster's own publications."""
 LINK_SOURCE_PREFIX: Final = "link/to/"
 """How the client id of a link at its source begins, after the user's name."""
+_MAY_BE_INTERNAL: Final = re.compile(
+    "|".join(map(re.escape, (PUBLISHER_PREFIX, SESSION_PREFIX, MARK, "link/", f"{INTERNAL_USER}/")))
+)
 
 
 def user_name_error(name: str) -> str:
@@ -71,6 +75,22 @@ def holds_backlog(client_id: str) -> bool:
     It is disconnected when its permission to receive changes, so that the new permission applies to its backlog too.
     """
     return client_name(client_id).startswith((SESSION_PREFIX, LINK_SOURCE_PREFIX))
+
+
+def service_of(client_id: str) -> str:
+    """Return `condition`, `sink`, `group`, `link` or `cluster` for an internal session, and "" for any other."""
+    if not _MAY_BE_INTERNAL.search(client_id):  # the usual case, which a bulk deletion tests for each session
+        return ""
+    name = client_name(client_id)
+    if client_id.startswith(PUBLISHER_PREFIX):
+        return "condition"
+    if name.startswith(SESSION_PREFIX):
+        return "sink"
+    if group_of(client_id):
+        return "group"
+    if name.startswith((LINK_SOURCE_PREFIX, "link/from/")):
+        return "link"
+    return "cluster" if client_id.startswith(f"{INTERNAL_USER}/") else ""
 
 
 def client_name(client_id: str) -> str:

@@ -338,7 +338,7 @@ TOPICS = {
     "reference/commands.md": (
         Topic("cluster", "Running a cluster", "kittiwake (demo|up|stop|status|top|config|reload|completion)"),
         Topic("scaling", "Scaling", "kittiwake (scale|replace|rebalance|transitions|abort|autoscaler|policy)"),
-        Topic("security", "Users and certificates", "kittiwake (user|tls)"),
+        Topic("security", "Users, clients and certificates", "kittiwake (user|clients|tls)"),
         Topic("clients", "Publishing and subscribing", "kittiwake (pub|sub|replay)"),
         Topic("conditions", "Conditions, alarms and filters", "kittiwake (condition|alarm|check|why|trace|busiest)"),
         Topic("edge", "Edges, links and web servers", "kittiwake (edge|link|web|ngsi)"),

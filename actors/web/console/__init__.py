@@ -7,6 +7,7 @@
     watch         polls the coordinator once for all open consoles, and keeps an hour of samples
     health        the Health screen: the verdict, and a summary of each part
     sinks         the Sinks screen, which also tests sinks and resends dead letters
+    clients       the Clients screen, which also disconnects clients and deletes sessions
     devices/      the Devices screen
     alarms/       the Alarms screen
     overview      builds the Cluster and Size screens

@@ -14,6 +14,7 @@ from aiohttp import web
 from actors.process.logs import AUDIT
 from actors.web.console.access import ROLE, Caller, Forbidden
 from actors.web.guard import visitor_address
+from cluster.admin import acting_for
 from cluster.messages.documents import Document
 
 Name = Annotated[str, msgspec.Meta(max_length=256)]
@@ -37,6 +38,8 @@ class Route:
     """Whether restricted users may make it too. `answer` must then apply the caller's permission."""
     changes: bool = False
     """Whether it changes anything. Its body is then logged, and must not hold secrets."""
+    coordinator_logs: bool = False
+    """Whether the coordinator logs the change, so that only a failure is logged here."""
 
     async def serve(self, request: web.Request, caller: Caller) -> Document:
         """Check and answer a request. A change is logged with its outcome, even if it is refused."""
@@ -50,11 +53,13 @@ class Route:
             self._check_role(caller)
             body = await body_of(request, self.body)
             change += f", {body!r:.2000}"  # repr escapes line breaks, so a name cannot forge a line of the log
-            document = await self.answer(caller, body)
+            with acting_for(f"{caller.name} from {address} (console)"):
+                document = await self.answer(caller, body)
         except (Exception, asyncio.CancelledError) as error:
             log.warning("console: %s: failed: %.500r", change, error)
             raise
-        log.info("console: %s: done", change, extra=AUDIT)
+        if not self.coordinator_logs:
+            log.info("console: %s: done", change, extra=AUDIT)
         return document
 
     def _check_role(self, caller: Caller) -> None:

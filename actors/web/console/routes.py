@@ -18,7 +18,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator
 from functools import partial
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final
 
 import msgspec
 from aiohttp import web
@@ -28,6 +28,7 @@ from actors.startup.run_files import running
 from actors.web.console import trying, why
 from actors.web.console.access import Access, Caller, Forbidden, Unavailable, error_text
 from actors.web.console.alarms import AlarmsScreen
+from actors.web.console.clients import ClientsScreen
 from actors.web.console.devices import DevicesScreen
 from actors.web.console.health import HealthScreen
 from actors.web.console.publications import SeenPublication, read_row
@@ -59,11 +60,6 @@ NO_STORE: Final = {"Cache-Control": "no-store"}
 class _Login(Body):
     user: Name
     password: str
-
-
-class _Clients(Body):
-    prefix: Name = ""
-    order: Literal["waiting", "dropped", "rate", "name"] = "waiting"
 
 
 class _Try(Body):
@@ -116,12 +112,12 @@ class _Console:
             "about": Route(self._about, for_all=True),
             "overview": Route(lambda *_: watch.cluster()),
             "size": Route(lambda *_: watch.size()),
-            "clients": Route(lambda _, body: watch.clients(body.prefix, body.order), _Clients),
             "payloads": Route(lambda *_: watch.payloads()),
             "try": Route(lambda _, body: trying.tried(body.text, site.config, self._sample), _Try),
             "find": Route(lambda _, body: why.find(body.text, body.before, site.config), _Find),
             "why": Route(self._why, _Why),
             **HealthScreen(watch, {"devices": self._devices.summary, "alarms": self._alarms.summary}).routes,
+            **ClientsScreen(watch).routes,
             **SinksScreen(site.config, watch).routes,
             **self._devices.routes,
             **self._alarms.routes,

@@ -34,6 +34,8 @@ class ClusterWatch:
     def __init__(self, site: Site) -> None:
         self._site = site
         self.answers = SharedAnswers()
+        self.client_changes = 0
+        """Counts the console's disconnects and deletions, each of which makes the cached lists of clients obsolete."""
         self._samples: deque[LoadSample] = deque(maxlen=SAMPLES)
 
     def admin(self) -> Admin:
@@ -96,18 +98,22 @@ class ClusterWatch:
                 raise
         return size_screen([*self._samples, sample_of(status, time.time(), self._samples)], explained, operations)
 
-    async def clients(self, prefix: str, order: str) -> Document:
+    async def clients(self, prefix: str, order: str, search: str, connected: bool | None) -> Document:
         busiest = await self.answers.get("busiest", lambda: self.admin().busiest(10), FRESH_S)
         sinks = (await self.status()).get("sinks", {}).values()
         failing = [row.get("client_id") for row in sinks if row["state"] in FAILING]
-        return {**await self._clients(prefix, order), "busiest": busiest["subscriptions"], "failing_sinks": failing}
+        listed = await self._clients(prefix, order, search, connected)
+        return {**listed, "busiest": busiest["subscriptions"], "failing_sinks": failing}
 
     async def payloads(self) -> Document:
         return dict(await self.answers.get("payloads", self.admin().payloads, 2 * FRESH_S))
 
-    async def _clients(self, prefix: str, order: str) -> ClientList:
+    async def _clients(self, prefix: str, order: str, search: str = "", connected: bool | None = None) -> ClientList:
         # A connection point needs about 2 ms per 1,000 sessions to answer, so cache longer if there are many.
         status = await self.status()
         thousands = max(status["sessions"], status["durable_sessions"]) / 1000
         keep_s = FRESH_S * min(max(thousands, 2), 20)
-        return await self.answers.get((prefix, order), lambda: self.admin().clients(prefix, order), keep_s)
+        key = self.client_changes, prefix, order, search, connected
+        return await self.answers.get(
+            key, lambda: self.admin().clients(prefix, order, search=search, connected=connected), keep_s
+        )

@@ -10,7 +10,7 @@ from cluster.messages.sessions import Deletion
 
 _CAUSES: Final[dict[Deletion, str]] = {
     "expired": "its session has expired; it also misses what is published until it returns",
-    "deleted": "its worker group was deleted",
+    "deleted": "its worker group was deleted, or an operator has deleted its session",
     "removed": "its sink, condition or user was removed",
     "ended": "it has ended its session",
     "unsubscribed": "it has closed a durable subscription",

@@ -95,7 +95,8 @@ class ConditionRequests:
             if frame.action == "retire" and frame.number is not None:
                 definition = Definition(shared_name(session.subscriptions.held[frame.number].normal_form))
             details = frame.device, frame.severity, frame.if_revision, self._clock.time_us / 1e6, frame.place
-            request = ConditionRequest(0, frame.action, _with_user(definition, session.permission), *details)
+            by = f"client {session.client_id} from {connection.address or 'an unknown address'}"
+            request = ConditionRequest(0, frame.action, _with_user(definition, session.permission), *details, by)
             self._ask(connection, frame.request, request)
         cost = MERGE_US * merges
         connection.allowance -= REQUEST_US + self._filter_parsing.allowance_cost(cost)

@@ -15,6 +15,7 @@ import msgspec
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Explained, ListClients
+from cluster.users.names import service_of
 
 RATE_MS_MIN, RATE_MS_MAX = 1_000, 30_000
 """The minimum and maximum time between the two requests from which a client's message rates are computed."""
@@ -30,6 +31,10 @@ def clients_listed(request: ListClients, slot: int, table: ClientTable, now_ms: 
     """
     prefix = request.prefix
     fitting = [one for one in table.sessions.values() if one.client_id.startswith(prefix) and not one.has_successor]
+    if request.connected is not None:
+        fitting = [one for one in fitting if (one.connection is not None) == request.connected]
+    if request.search:
+        fitting = [one for one in fitting if request.search in one.client_id or request.search in _address(one, table)]
     for session in fitting:
         measure_rates(session, now_ms)
     amount = _AMOUNTS[request.order]
@@ -56,6 +61,11 @@ def measure_rates(session: Session, now_ms: int) -> None:
         rates = (traffic.published - published_then) * per_s, (sent - sent_then) * per_s
         traffic.rates = rates if passed_ms <= RATE_MS_MAX else None
     traffic.sample = (now_ms, traffic.published, sent)
+
+
+def _address(session: Session, table: ClientTable) -> str:
+    connection = table.connection_of(session)
+    return "" if connection is None else connection.address
 
 
 def _sent(session: Session) -> int:
@@ -97,6 +107,7 @@ def _row(session: Session, slot: int, table: ClientTable, *, with_filters: bool)
         "reads": connection is not None and connection.full_ms is None,
         "behind": _is_behind(session, table),
         "durable": session.durable is not None,
+        "service": service_of(session.client_id),
         "holds_publishers": bool(session.holds),
         "subscriptions": len(session.subscriptions.held),
         "published": session.traffic.published,

@@ -133,7 +133,7 @@ class Connection:
     traces: tuple[Trace, ...] = ()
     """The running traces of this client."""
     abort_reason: str = ""
-    """Why the broker ends this MQTT connection without a Bye frame, as after a missed keep-alive."""
+    """Why the broker aborts this connection, as for an operator, or after a missed MQTT keep-alive."""
     frame_bytes: int = 0
     """The maximum size of the client's frames, from its login on."""
     decompressor: Decompressor | None = None

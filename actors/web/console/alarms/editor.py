@@ -81,8 +81,8 @@ class ConditionEditor:
             "condition-check": Route(self._check, _Draft, for_all=True),
             "condition-trial": Route(self._try, _Tried, for_all=True),
             "condition-trial-progress": Route(self._progress, for_all=True),
-            "condition-save": Route(self._save, _Saved, for_all=True, changes=True),
-            "condition-remove": Route(self._remove, _Named, for_all=True, changes=True),
+            "condition-save": Route(self._save, _Saved, for_all=True, changes=True, coordinator_logs=True),
+            "condition-remove": Route(self._remove, _Named, for_all=True, changes=True, coordinator_logs=True),
         }
 
     async def _conditions(self, caller: Caller, _: Body) -> Document:

@@ -126,7 +126,7 @@ class DevicesScreen:
             "device-csv": Route(self._csv, _Chart, for_all=True),
             "device-readings": Route(self._readings, _Readings, for_all=True),
             "device-attributes": Route(self._attributes, for_all=True),
-            "device-retire": Route(self._retire, _One, changes=True),
+            "device-retire": Route(self._retire, _One, changes=True, coordinator_logs=True),
             "device-message": Route(self._next_message, _One, for_all=True),
         }
         self._config, self._watch = site.config, watch

@@ -1,9 +1,11 @@
 // The Clients screen: the top 100 clients by backlog, drops or rate, and the busiest subscriptions.
+// An operator can disconnect a client, and delete sessions.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { choose, chosen, link } from "./address.js";
+import { openDialog } from "./dialog.js";
 import { capital, commandView, count, failureView, plural, share, typed } from "./parts.js";
-import { Query } from "./session.js";
+import { Change, Query, session } from "./session.js";
 
 /** A client counts as slow if its backlog exceeds this many seconds of its traffic. */
 const SLOW_S = 10;
@@ -17,12 +19,15 @@ const NUMBERS = Object.entries({
 });
 
 const clients = new Query("clients");
+const preview = new Change("clients-preview");
+const STATES = { all: null, connected: true, offline: false };
+const state = () => /** @type {keyof STATES} */ (Object.hasOwn(STATES, chosen("state")) ? chosen("state") : "all");
 const order = () => chosen("order") || ORDERS[0];
 
 export const question = "Which clients are falling behind?";
 
 export function refresh() {
-  const wanted = { prefix: chosen("prefix"), order: order() };
+  const wanted = { prefix: chosen("prefix"), order: order(), search: chosen("search"), connected: STATES[state()] };
   // Do not reorder the rows while a link is hovered or focused.
   if (document.querySelector("tbody a:is(:hover, :focus-visible)") && clients.answered?.prefix === wanted.prefix) return;
   clients.load(wanted);
@@ -38,15 +43,50 @@ export function view() {
           <input type="search" spellcheck="false" maxlength="256" .value=${chosen("prefix")}
             @input=${(/** @type {Event} */ event) => choose({ prefix: typed(event) })}>
         </label>
+        <label>Id or address contains
+          <input type="search" spellcheck="false" maxlength="256" .value=${chosen("search")}
+            @input=${(/** @type {Event} */ event) => choose({ search: typed(event) })}>
+        </label>
+        <div class="tabs" role="group" aria-label="State">
+          ${Object.keys(STATES).map((one) =>
+            html`<button aria-pressed=${one === state()} @click=${() => choose({ state: one })}>${capital(one)}</button>`)}
+        </div>
         <div class="tabs" role="group" aria-label="Order">
           ${ORDERS.map((one) =>
             html`<button aria-pressed=${one === order()} @click=${() => choose({ order: one })}>${capital(one)}</button>`)}
         </div>
       </div>
       ${failureView(clients)} ${clients.data ? tableView(clients.data) : nothing}
+      ${session.about.may_operate && chosen("prefix") && !chosen("search") && state() !== "connected" && rows.length
+        ? html`<p><button @click=${deleteAll}>Delete these sessions…</button></p> ${failureView(preview)}`
+        : nothing}
     </div>
     ${named ? clientView(named) : busiestView(clients.data?.busiest ?? [])}
-    ${commandView("In a terminal", "busiest")}`;
+    ${commandView("In a terminal", "clients")}`;
+}
+
+async function deleteAll() {
+  const request = { prefix: chosen("prefix"), offline: state() === "offline" };
+  if (!(await preview.send(request))) return;
+  const { sessions, unread, connected, internal, examples } = preview.data;
+  openDialog({
+    title: `Delete ${plural(sessions, "session")}`,
+    fields: html`<p>
+        This deletes ${plural(unread, "unread notification")}, and disconnects ${plural(connected, "client")}.
+        ${internal ? `It keeps ${plural(internal, "session")} of sinks, conditions, groups, links or the cluster.` : nothing}
+      </p>
+      <ul>${examples.map((/** @type {string} */ one) => html`<li><bdi>${one}</bdi></li>`)}</ul>
+      ${sessions > examples.length ? html`<p>And ${count(sessions - examples.length)} more.</p>` : nothing}`,
+    action: "Delete",
+    route: "clients-delete",
+    request: () => request,
+  });
+}
+
+/** @param {string} client @param {string} action @param {string} route @param {string} effect */
+function changeView(client, action, route, effect) {
+  const form = { title: `${action} ${client}`, fields: html`<p>${effect}</p>`, action, route, request: () => ({ client }) };
+  return html`<button @click=${() => openDialog(form)}>${action}…</button>`;
 }
 
 /** @param {{clients: any[], total: number, missing: string[]}} answer */
@@ -92,7 +132,7 @@ function stateOf({ client_id, holds_publishers, connected, reads, behind, waitin
 }
 
 /** @param {any} client */
-function clientView({ client_id, user, address, connection_point, published, sent, subscriptions, filters }) {
+function clientView({ client_id, user, address, connection_point, published, sent, subscriptions, filters, connected, waiting, service }) {
   const filterView = (/** @type {any} */ { number, filter, policy, wakes }) => html`<li>
     <span class="origin"><b>Subscription ${number}</b> with policy ${policy}${wakes === false ? ", wakes no sources" : nothing}</span>
     <a href=${link("try", { filter })}><code>${filter}</code></a>
@@ -104,6 +144,10 @@ function clientView({ client_id, user, address, connection_point, published, sen
       It has published ${count(published)} and was sent ${count(sent)}.
       ${subscriptions > filters.length ? `These are ${filters.length} of its ${count(subscriptions)} subscriptions.` : nothing}
     </p>
+    ${session.about.may_operate ? html`<p class="controls">
+      ${connected && service !== "condition" ? changeView(client_id, "Disconnect", "client-disconnect", "Its will is published, and it may connect again.") : nothing}
+      ${!service || service === "link" ? changeView(client_id, "Delete", "client-delete", `This deletes the session, with its subscriptions and ${plural(waiting, "unread notification")}.`) : nothing}
+    </p>` : nothing}
     <ul class="rows">${filters.map(filterView)}</ul>
   </section>`;
 }

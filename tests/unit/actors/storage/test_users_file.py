@@ -78,11 +78,11 @@ async def test_the_coordinator_follows_the_file(path: Path) -> None:
     keeping = asyncio.create_task(file.keep(cluster.admin))
     write_users(path, text_with("anna", "eva"))
     await until(lambda: cluster.users == {"anna", "eva"})
-    await until(lambda: said == [f"{path} has changed, and its users are now in effect"])
+    assert said == [], "the coordinator logs the change"
 
     path.write_text("users: {")
-    await until(lambda: len(said) == 2)
-    assert said[1].startswith(f"the users are unchanged: {path}:")
+    await until(lambda: len(said) == 1)
+    assert said[0].startswith(f"the users are unchanged: {path}:")
     await until(lambda: bool(cluster.failed))
     assert cluster.users == {"anna", "eva"}
     path.unlink()

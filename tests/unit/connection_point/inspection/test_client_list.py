@@ -7,7 +7,7 @@ from cluster.config import Config, Flow, Layers
 from cluster.connection_point.inspection.client_list import clients_listed
 from cluster.coordinator.queries import Queries
 from cluster.errors import KittiwakeError
-from cluster.messages import CONNECTION_POINT, OPERATOR, Explained, ListClients, Peer
+from cluster.messages import CONNECTION_POINT, OPERATOR, Explained, ListClients, OperatorRequest, Peer
 from cluster.testing import LocalCluster
 from tests.support.cluster.faults import (
     machine_of,
@@ -42,7 +42,7 @@ async def test_clients_of_all_connection_points_come_in_the_order_asked_for():
         assert (exact["connected"], exact["durable"], longer["connection_point"]) == (False, True, 1)
         assert exact["filters"] == [{"number": 0, "filter": "n >= 2", "policy": "block", "wakes": True}]
         assert "filters" not in longer
-        for name, wrong in (("top", 101), ("order", "age"), ("prefix", 7)):
+        for name, wrong in (("top", 1001), ("order", "age"), ("prefix", 7)):
             with pytest.raises(KittiwakeError, match=name):
                 await clients(**{name: wrong})
 
@@ -72,8 +72,8 @@ def test_a_connection_point_that_cannot_be_asked_is_named():
         Peer(CONNECTION_POINT, 1),
     )
     nobody = {"total": 0, "behind": 0, "holding": 0, "clients": []}
-    (at_once,) = questions.ask_all(operator, "clients", b"", {lost: "lost"}, 0)
-    (asked,) = questions.ask_all(operator, "clients", b"", {lost: "lost", there: None}, 0)
+    (at_once,) = questions.ask_all(operator, OperatorRequest("clients", b""), {lost: "lost"}, 0)
+    (asked,) = questions.ask_all(operator, OperatorRequest("clients", b""), {lost: "lost", there: None}, 0)
     (later,) = questions.answered(there, Explained(asked.message.question, msgspec.json.encode(nobody)))
     for sent in (at_once, later):
         assert msgspec.json.decode(sent.message.document) == nobody | {"missing": [str(lost)]}

@@ -1,0 +1,92 @@
+"""Disconnects clients and deletes their sessions for an operator, one batch for each request.
+
+To the client and its will, a disconnect is a lost connection. A session that is in transit, or whose deletion cannot
+be stored now, is reported as *busy*, and the caller asks again. The copy at a move's receiver is busy too, so a
+session that moves between two requests is not missed.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable
+from operator import attrgetter
+from typing import Final
+
+import msgspec
+
+from cluster.connection_point.parts import Parts
+from cluster.connection_point.state.records import Session
+from cluster.messages import COORDINATOR_PEER, ChangeSessions, Explained, Send
+from cluster.messages.operators import ClientsEnded, EndClients
+from cluster.users.names import service_of
+from cluster.wire.frames import Bye
+
+BATCH: Final = 500
+"""How many sessions one request deletes, while the other clients wait."""
+SHOWN: Final = 20
+REASON: Final = "an operator has disconnected this client"
+
+_client_id: Callable[[Session], str] = attrgetter("client_id")
+
+
+def end_clients(message: ChangeSessions, parts: Parts) -> None:
+    """Carry out an `EndClients` request, and reply once its deletions are on disk. See `Admin.delete_sessions`."""
+    request, journal = msgspec.json.decode(message.arguments, type=EndClients), parts.journal
+    chosen, internal = _select(request, parts)
+    batch = heapq.nsmallest(SHOWN if request.action == "preview" else BATCH, chosen, key=_client_id)
+    ended: dict[str, int] = {}
+    reply: dict[str, object] = {"internal": internal, "busy": 0, "last": None}
+    if request.action == "preview":
+        present = [one for one in chosen if not one.residence.is_arriving]  # the donor counts those
+        ended = {one.client_id: one.queue.unsettled for one in batch}
+        connected, unread = sum(one.connection is not None for one in present), sum(map(_unread, present))
+        reply |= {"sessions": len(present), "connected": connected, "unread": unread}
+    else:
+        ready = [one for one in batch if not _is_busy(one, request, parts)]
+        ended = {
+            one.client_id: _unread(one) for one in ready if request.action == "delete" or one.connection is not None
+        }
+        for session in ready:
+            _end(session, request, parts)
+        reply |= {"busy": len(batch) - len(ready), "last": batch[-1].client_id if len(chosen) > BATCH else None}
+        if ended:
+            parts.out.append(Send(COORDINATOR_PEER, ClientsEnded(message.by, request, ended)))
+    answer = Send(COORDINATOR_PEER, Explained(message.question, msgspec.json.encode(reply | {"ended": ended})))
+    has_deleted = request.action == "delete" and ended
+    journal.when(journal.gate_batch if has_deleted else 0, lambda: parts.out.append(answer))
+
+
+def _select(request: EndClients, parts: Parts) -> tuple[list[Session], int]:
+    """Return the sessions that a request names, and the number of internal ones that it leaves out."""
+    name, after, sessions = request.client_id, request.after, parts.table.sessions.values()
+    if not request.is_prefix:
+        return [one for one in sessions if one.client_id == name], 0
+    fitting = [one for one in sessions if one.client_id > after and one.client_id.startswith(name)]
+    if request.offline:  # one that is moving may only seem offline, but is busy until that is known
+        fitting = [one for one in fitting if one.connection is None]
+    chosen = [one for one in fitting if not service_of(one.client_id)]
+    return chosen, len(fitting) - len(chosen)
+
+
+def _unread(session: Session) -> int:
+    return session.queue.unsettled
+
+
+def _is_busy(session: Session, request: EndClients, parts: Parts) -> bool:
+    connection = parts.table.connection_of(session)
+    if connection is not None and connection.is_relocating:  # it stands in for a socket that is on its way
+        return True
+    if request.action == "disconnect" or session.durable is None:
+        return connection is None and not session.residence.is_home
+    cannot_store = parts.membership.view is None or parts.durable_sessions.awaits(session) or parts.journal.waits_for
+    return bool(cannot_store) or not session.residence.is_home
+
+
+def _end(session: Session, request: EndClients, parts: Parts) -> None:
+    if (connection := parts.table.connection_of(session)) is not None:
+        connection.abort_reason = REASON
+        # A released SDK reconnects only after the codes that it knows.
+        bye = Bye("operator" if connection.is_mqtt else "unavailable", REASON)
+        parts.connections.refuse(connection, bye, is_logged=True)
+    if request.action == "delete" and session.durable is not None:
+        parts.durable_sessions.end(session, "deleted")

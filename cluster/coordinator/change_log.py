@@ -1,0 +1,159 @@
+"""Logs each change to users, roles, conditions, sessions and the cluster's size once, with who made it.
+
+After each event, the state is compared with what was last logged, so no way of making a change can miss the log, and
+a repeated request adds nothing. Names are quoted with `repr`. Of users and roles, only the names of the changed keys
+are logged, because their values can be secret.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec import DecodeError, Struct
+
+from cluster.coordinator.shared import SharedState
+from cluster.coordinator.stored_state import Operation
+from cluster.coordinator.target import PLURALS
+from cluster.helpers.quantities import plural
+from cluster.messages import Definition, Log, Users
+from cluster.messages.operators import ClientsEnded, EndClients
+from cluster.users.document import User, UsersDocument, decode
+
+CLUSTER: Final = "the cluster"
+CHANGES_PER_LINE: Final = 50
+GATHER_MS: Final = 3000
+"""How long the line about a bulk deletion waits for a further batch."""
+
+
+def log_change(shared: SharedState, by: str, change: str) -> None:
+    """Log a change that `ChangeLog` cannot see in the state."""
+    shared.out.append(Log(f"change by {by[:300] or 'unknown'!r}: {change}", is_routine=True, is_change=True))
+
+
+@dataclass(slots=True)
+class _BulkDeletion:
+    sessions: int = 0
+    unread: int = 0
+    last_ms: int = 0
+
+
+class ChangeLog:
+    """Create it before a start discards the stored users, so that edits made during the stop are logged too."""
+
+    def __init__(self, shared: SharedState) -> None:
+        self._shared = shared
+        stored = shared.stored
+        self._users = stored.users
+        self._conditions_version, self._conditions = stored.conditions_version, dict(stored.conditions)
+        self._operation = stored.operation
+        self._draining = list(stored.draining)
+        self._deletions: dict[tuple[str, str, bool], _BulkDeletion] = {}  # by author, prefix and `offline`
+
+    def record(self, by: str, operations: Sequence[Operation]) -> None:
+        """Log what has changed since the last call."""
+        stored, changes = self._shared.stored, list[str]()
+        if stored.users is not self._users and stored.users is not None:
+            try:
+                changes += _users_changes(_decoded(self._users), _decoded(stored.users))
+            except DecodeError:  # a list that another release has written must not stop the coordinator
+                changes.append("replaced the users")
+            self._users = stored.users
+        if stored.conditions_version != self._conditions_version:
+            changes += _condition_changes(self._conditions, stored.conditions)
+            self._conditions_version, self._conditions = stored.conditions_version, dict(stored.conditions)
+        if stored.draining != self._draining:
+            changes += [f"draining the Ray node {one!r}" for one in stored.draining if one not in self._draining]
+            changes += [f"ended the drain of {one!r}" for one in self._draining if one not in stored.draining]
+            self._draining = list(stored.draining)
+        if stored.operation != self._operation:
+            changes += [_describe_operation(one) for one in operations if one.number > self._operation]
+            self._operation = stored.operation
+        for first in range(0, len(changes), CHANGES_PER_LINE):
+            log_change(self._shared, by, "; ".join(changes[first : first + CHANGES_PER_LINE]))
+
+    def clients_ended(self, message: ClientsEnded) -> None:
+        request: EndClients = message.request
+        unread = sum(message.unread.values())
+        if request.is_prefix:
+            deletion = self._deletions.setdefault((message.by, request.client_id, request.offline), _BulkDeletion())
+            deletion.sessions += len(message.unread)
+            deletion.unread += unread
+            deletion.last_ms = self._shared.now_ms
+        elif request.action == "delete":
+            log_change(self._shared, message.by, f"deleted the session {request.client_id!r}{_with(unread)}")
+        else:
+            log_change(self._shared, message.by, f"disconnected the client {request.client_id!r}")
+
+    def log_deletions(self, quiet_ms: int = GATHER_MS) -> None:
+        """Log the bulk deletions that have had no batch for this long."""
+        for (by, prefix, offline), one in list(self._deletions.items()):
+            if self._shared.now_ms - one.last_ms >= quiet_ms:
+                del self._deletions[by, prefix, offline]
+                sessions = plural(one.sessions, "offline session" if offline else "session")
+                log_change(self._shared, by, f"deleted {sessions} whose id begins with {prefix!r}{_with(one.unread)}")
+
+
+def _with(unread: int) -> str:
+    return f", with {plural(unread, 'unread notification')}" if unread else ""
+
+
+def _decoded(users: Users | None) -> UsersDocument:
+    return decode(users.document) if users is not None and users.document else UsersDocument()
+
+
+def _users_changes(before: UsersDocument, after: UsersDocument) -> Iterator[str]:
+    def logins(document: UsersDocument) -> dict[str, Struct]:
+        return {key: one for key in ("tokens", "hook", "certificates") if (one := getattr(document, key)) is not None}
+
+    yield from _entry_changes("role", before.roles, after.roles)
+    yield from _entry_changes("user", before.users, after.users)
+    yield from _entry_changes("section", logins(before), logins(after))
+
+
+def _entry_changes(kind: str, before: Mapping[str, Struct], after: Mapping[str, Struct]) -> Iterator[str]:
+    yield from (f"removed the {kind} {name!r}" for name in before if name not in after)
+    for name, new in after.items():
+        if (old := before.get(name)) != new and isinstance(new, User) and not new.role:
+            yield f"locked out the user {name!r} (banned, or missing from the file)"
+        elif old is None:
+            details = f" ({_key(new, 'role')}{', disabled' * new.disabled})" if isinstance(new, User) else ""
+            yield f"added the {kind} {name!r}{details}"
+        elif old != new:
+            keys = [_key(new, key) for key in new.__struct_fields__ if getattr(old, key) != getattr(new, key)]
+            yield f"changed the {kind} {name!r} ({', '.join(keys)})"
+
+
+def _key(entry: Struct, key: str) -> str:
+    if key == "disabled":
+        return "disabled" if getattr(entry, key) else "enabled"
+    return f"role {getattr(entry, key)!r}" if key == "role" else key
+
+
+def _condition_changes(before: Mapping[str, Definition], after: Mapping[str, Definition]) -> Iterator[str]:
+    """Shared rules are left out: they are parts of subscriptions."""
+    yield from (f"removed the condition {name!r}" for name, one in before.items() if name not in after and _is_own(one))
+    for name, new in after.items():
+        old = before.get(name)
+        if old is not new and _is_own(new) and (old is None or old.revision != new.revision):
+            yield f"{'defined' if old is None else 'changed'} the condition {name!r} as {new.text[:1000]!r}"
+
+
+def _is_own(condition: Definition) -> bool:
+    return condition.kind != "shared"
+
+
+def _describe_operation(operation: Operation) -> str:
+    sizes = []
+    for name, layer in PLURALS.items():
+        former, wanted = operation.former.get(layer, []), operation.wanted[layer]
+        if len(former) != len(wanted):
+            sizes.append(f"{name} from {len(former)} to {len(wanted)}")
+        elif not operation.placement and (leaving := sorted(set(former) - set(wanted))):
+            sizes.append(f"replacing {layer} {' and '.join(map(str, leaving))}")
+    if operation.copies != operation.former_copies:
+        sizes.append(f"matcher_copies from {operation.former_copies} to {operation.copies}")
+    what = f"a {operation.placement}" if operation.placement else "to scale"
+    details = ": ".join(filter(None, [", ".join(sizes), operation.cause])) or "the sizes stay"
+    return f"starting {what} (operation {operation.number}): {details}"
