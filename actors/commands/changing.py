@@ -10,6 +10,7 @@ CHANGING: dict[str, str | None] = {
     **{f"store {name}": None for name in ("import", "rollback", "checkpoint")},
     **{f"user {name}": None for name in ("add", "apply", "disable", "enable", "import", "remove", "role", "rotate")},
     **{f"condition {name}": None for name in ("define", "remove", "retire")},
+    **{f"clients {name}": None for name in ("disconnect", "delete")},
     **{f"alarm {name}": None for name in ("acknowledge", "mute", "unmute")},
     **{f"pipeline {name}": None for name in ("run", "rebuild", "erase")},
     **dict.fromkeys(("user set", "sink prune", "sink reload", "dead-letters resend", "output compact")),

@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from actors.commands.choosing import chosen_config
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, json_option
+from actors.commands.running import run
 from actors.commands.scale import ask
 from actors.monitoring.text_table import aligned
 from cluster.helpers.quantities import plural
@@ -111,6 +113,8 @@ def delete(client_id: str | None, prefix: str | None, offline: bool, yes: bool, 
     kittiwake clients delete fleet/truck-7
     kittiwake clients delete --prefix fleet/old- --offline
     """
+    from actors.clients.admin_client import open_admin
+
     if bool(client_id) == bool(prefix) or (offline and not prefix):
         raise click.UsageError("expected either CLIENT_ID, or --prefix with some text and optionally --offline")
     if client_id:
@@ -120,7 +124,8 @@ def delete(client_id: str | None, prefix: str | None, offline: bool, yes: bool, 
         click.echo(f"deleted {_printable(client_id)}, with {plural(unread, 'unread notification')}")
         return
     assert prefix, "checked above"
-    found = ask(config_path, lambda admin: admin.delete_sessions(prefix, offline=offline, preview=True))
+    admin = open_admin(chosen_config(config_path))  # once, so that the preview and the deletion reach the same cluster
+    found = run(lambda _: admin.delete_sessions(prefix, offline=offline, preview=True))
     if found["internal"]:
         click.echo(f"keeping {plural(found['internal'], 'session')} of sinks, conditions, groups, links or the cluster")
     if not found["sessions"]:
@@ -134,7 +139,7 @@ def delete(client_id: str | None, prefix: str | None, offline: bool, yes: bool, 
         raise CommandFailure("nothing was deleted; repeat the command with --yes")
     if not yes:
         click.confirm("Delete them?", abort=True, err=True)
-    click.echo(f"deleted {_amount(ask(config_path, lambda admin: admin.delete_sessions(prefix, offline=offline)))}")
+    click.echo(f"deleted {_amount(run(lambda _: admin.delete_sessions(prefix, offline=offline)))}")
 
 
 def _amount(result: DeletedSessions) -> str:

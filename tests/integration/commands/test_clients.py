@@ -14,6 +14,7 @@ from cluster.mqtt.packets import DisconnectPacket, PublishPacket, Will
 from cluster.mqtt.reasons import Reason
 from tests.support.brokers.edge import write_users
 from tests.support.brokers.edge_commands import edge, write
+from tests.support.clients.cli import without_name
 from tests.support.conversation import conversation
 from tests.support.mqtt.device import Device
 from tests.support.waiting import until
@@ -32,7 +33,7 @@ def kittiwake(tmp_path):
         words = [*words, "--config", str(tmp_path / "edge.yaml")]
         result = await asyncio.to_thread(CliRunner().invoke, main, words, catch_exceptions=False)
         assert result.exit_code == code, result.output
-        return result.output
+        return without_name(result.output)
 
     return run
 

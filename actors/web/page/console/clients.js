@@ -21,7 +21,7 @@ const NUMBERS = Object.entries({
 const clients = new Query("clients");
 const preview = new Change("clients-preview");
 const STATES = { all: null, connected: true, offline: false };
-const state = () => /** @type {keyof STATES} */ (Object.hasOwn(STATES, chosen("state")) ? chosen("state") : "all");
+const state = () => /** @type {keyof typeof STATES} */ (Object.hasOwn(STATES, chosen("state")) ? chosen("state") : "all");
 const order = () => chosen("order") || ORDERS[0];
 
 export const question = "Which clients are falling behind?";
