@@ -15,7 +15,6 @@ a name cannot do, and which an id cannot do for a copy. The difference is whethe
 from __future__ import annotations
 
 import contextlib
-import getpass
 import logging
 import os
 import secrets
@@ -26,6 +25,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
+from actors.process.logs import account
 from actors.startup.run_files import is_process, running_at
 from cluster.config import Config, load_config
 from cluster.config.sections import DATA_FILE
@@ -127,7 +127,7 @@ def take_data(config: Config, path: str | None, *, fresh: bool = False) -> None:
             replace_file(config.directory / OWNER_FILE, msgspec.json.encode(local))
     if fresh and (config.store.url is not None or (config.directory / DATA_FILE).exists()):
         erased = "the durable sessions and their queues, retained messages, and conditions and sizes set at run time"
-        log.warning("--fresh, run by %s, erases %s: %s", _account(), describe_cluster(config), erased)
+        log.warning("--fresh, run by %s, erases %s: %s", account(), describe_cluster(config), erased)
 
 
 def take_output(config: Config) -> None:
@@ -144,13 +144,6 @@ def take_lake(config: Config, lake: Disk) -> None:
 def describe_cluster(config: Config) -> str:
     """Return a phrase such as `cluster 'live', data in /srv/live`."""
     return f"cluster {config.name!r}, data in {config.directory if config.store.url is None else 'the store'}"
-
-
-def _account() -> str:
-    name = f"uid {os.getuid()}"
-    with contextlib.suppress(KeyError, OSError):  # a container's account may have no name
-        name = getpass.getuser()
-    return name + (f" (sudo by {caller})" if (caller := os.environ.get("SUDO_USER")) else "")
 
 
 def _local_owner(config: Config, file: str | None) -> Owner:

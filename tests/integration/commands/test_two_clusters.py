@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import getpass
 import json
 import shutil
 import subprocess
@@ -12,6 +11,7 @@ import tempfile
 import pytest
 
 from actors.pipeline.places import own_lake
+from actors.process.logs import account
 from bench.common.brokers import KITTIWAKE
 from cluster.config import load_config
 from tests.support.brokers.edge_commands import write
@@ -161,7 +161,7 @@ def test_a_second_file_neither_stops_nor_erases_nor_edits_the_cluster_in_its_dir
     assert "holds the data of cluster 'live'" in refusal(trial)
     assert "holds the data of cluster 'live'" in refusal("--config", trial, "--fresh", command="up")
     assert contents(tmp_path / "data") == before
-    erasing = f"--fresh, run by {getpass.getuser()}, erases cluster 'live', data in {tmp_path / 'data'}: the durable"
+    erasing = f"--fresh, run by {account()}, erases cluster 'live', data in {tmp_path / 'data'}: the durable"
     assert erasing in start_log(live, "--fresh")
 
 
