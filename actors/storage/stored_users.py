@@ -76,7 +76,7 @@ def change_users(store: SharedStore, change: Callable[[StoredUsers], StoredUsers
     while True:
         content = store.documents.get(USERS)
         before = decode_users(content)
-        after = change(before)
+        after = msgspec.structs.replace(change(before), by=before.by)
         if after == before:
             return before
         after = msgspec.structs.replace(after, revision=before.revision + 1, by=account())
