@@ -41,10 +41,10 @@ class UserCluster:
 
     @property
     def users(self) -> set[str]:
-        """Return the user names known to the coordinator."""
+        """Return the user names known to the coordinator, without those that are missing from the file."""
         users = self.control.machine._shared.stored.users
         assert isinstance(users, Users)
-        return set(decode(users.document).users) if users.document else set()
+        return {name for name, one in decode(users.document).users.items() if one.role} if users.document else set()
 
     @property
     def failed(self) -> str:
