@@ -67,13 +67,14 @@ def import_(config_path: str | None, directory: Path | None, output_folder: Path
         raise CommandFailure("store.url is not set; add it to the configuration file, and name that file with --config")
     if directory is not None:
         config = replace(config, data_directory=str(directory.absolute()))
+    from actors.startup.owners import import_owner
     from actors.storage.ngsi_key import import_ngsi_key
     from actors.storage.postgres_coordinator import import_coordinator
     from actors.storage.session_import import import_sessions
     from actors.storage.store_import import Part, import_directory
     from actors.storage.stored_users import import_users
 
-    parts: list[Part] = [import_sessions, import_coordinator, import_users, import_ngsi_key]
+    parts: list[Part] = [import_sessions, import_coordinator, import_users, import_ngsi_key, import_owner]
     if config.output.path is not None or output_folder is not None:
         from actors.storage.output_import import import_output  # needs pyarrow
 

@@ -55,7 +55,7 @@ class Owner(msgspec.Struct, frozen=True):
     inode: int = 0
     """The directory's inode, which identifies a volume in containers with changing host names."""
     file: str | None = None
-    """The real path of the configuration file of the last start, if it had one."""
+    """The configuration file of the last start, if it had one. It may be a link, beside which its other files are."""
     file_directory: str | None = None
     """The data directory in that file, which `--directory` may have overridden."""
 
@@ -73,15 +73,21 @@ def check_data_directory(config: Config, path: str | Path | None, *, fresh: bool
     Args:
         fresh: The caller will erase the data, so a mere doubt suffices.
     """
-    directory, file = config.directory, path and os.path.realpath(path)
+    directory, file = config.directory, path and os.path.abspath(path)
     owner, cluster = recorded_owner(directory), running_at(directory.absolute())
     is_moved = owner is not None and owner.directory != os.path.realpath(directory)  # or copied
     if cluster is not None and is_process(cluster.run):  # its release may keep no record
         started = cluster.run.file and cluster.run.file.path
-        if cluster.run.name == config.name or is_moved or (started and os.path.realpath(started) == file):
+        if cluster.run.name == config.name or is_moved or _is_same_file(started, file):
             return
         name, reason = cluster.run.name, "which is running"
-    elif owner is None or is_moved or owner.name == config.name or (file and file == owner.file):
+    elif (
+        owner is None
+        or is_moved
+        or owner.name == config.name
+        or _is_same_file(file, owner.file)
+        or (not file and not fresh)
+    ):
         return
     elif _is_configured(owner):
         name, reason = owner.name, f"which {owner.file} configures. To rename that cluster, edit or move that file"
@@ -93,6 +99,10 @@ def check_data_directory(config: Config, path: str | Path | None, *, fresh: bool
         f"{directory} holds the data of cluster {name!r}, {reason}. "
         f"Cluster {config.name!r} needs a data_directory of its own"
     )
+
+
+def _is_same_file(one: str | None, other: str | None) -> bool:
+    return bool(one and other and os.path.realpath(one) == os.path.realpath(other))
 
 
 def _is_configured(owner: Owner) -> bool:
@@ -115,7 +125,7 @@ def take_data(config: Config, path: str | None, *, fresh: bool = False) -> None:
     """
     check_data_directory(config, path, fresh=fresh)
     former = recorded_owner(config.directory)
-    local = _local_owner(config, path and os.path.realpath(path))
+    local = _local_owner(config, path and os.path.abspath(path))
     local = replace(local, id=local.id or secrets.token_hex(8))
     owner = _with_store(config, local)
     if config.output.path is not None:
@@ -141,6 +151,16 @@ def take_lake(config: Config, lake: Disk) -> None:
     _take(lake, LAKE_FOLDER, _with_store(config, _local_owner(config, None)), config, "pipeline.to")
 
 
+def import_owner(_copy: Path, config: Config) -> list[str]:
+    """Give a store the id of the data directory that `kittiwake store import` copies, so that it keeps its output."""
+    if (former := recorded_owner(config.directory)) is not None:
+        from actors.storage.shared_store import open_store
+
+        with open_store(config) as store:
+            store.documents.put(OWNER_FILE, msgspec.json.encode(Owner(config.name, former.id)))
+    return []
+
+
 def describe_cluster(config: Config) -> str:
     """Return a phrase such as `cluster 'live', data in /srv/live`."""
     return f"cluster {config.name!r}, data in {config.directory if config.store.url is None else 'the store'}"
@@ -155,7 +175,7 @@ def _local_owner(config: Config, file: str | None) -> Owner:
     if former is None:
         return owner
     if former.host == owner.host:
-        is_copy = _is_elsewhere(former, owner) and not (file and file == former.file)
+        is_copy = _is_elsewhere(former, owner) and not _is_same_file(file, former.file)
     else:  # the original cannot be seen from here
         is_copy = (former.directory, former.inode) != (owner.directory, inode)
     return owner if is_copy and former.name != owner.name else replace(owner, id=former.id)

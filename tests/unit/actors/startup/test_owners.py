@@ -12,7 +12,7 @@ from actors.backup.making import make_backup
 from actors.backup.restoring import restore_backup
 from actors.pipeline.loader import Loader
 from actors.pipeline.places import own_lake
-from actors.startup.owners import ForeignDataError, take_data, take_output
+from actors.startup.owners import ForeignDataError, recorded_owner, take_data, take_output
 from actors.storage.store import CoordinatorStore
 from cluster.config import config_from, load_config
 from tests.support.clients.cli import kittiwake
@@ -77,6 +77,16 @@ def test_a_cluster_that_has_lost_its_directory_continues_its_output(start, live,
     with pytest.raises(ForeignDataError):
         start("live/a.yaml", "trial")
     start("live/a.yaml", "live")
+
+
+def test_a_linked_file_can_point_to_a_renamed_version(tmp_path):
+    link = tmp_path / "broker.yaml"
+    for name in ("live", "city"):
+        (target := tmp_path / f"{name}.yaml").write_text(f"name: {name}\ndata_directory: .")
+        link.unlink(missing_ok=True)
+        link.symlink_to(target)
+        take_data(load_config(link), str(link))
+    assert recorded_owner(tmp_path).name == "city"
 
 
 def test_a_restored_cluster_returns_to_its_output_on_another_machine(start, live, tmp_path, monkeypatch):
