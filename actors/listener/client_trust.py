@@ -12,7 +12,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from actors.listener.der import Certificate, RevocationList, blocks_in, common_name_in
+from actors.listener.der import Certificate, Name, RevocationList, blocks_in, common_name_in
 from cluster.config import TlsFiles
 from cluster.messages import ClientCertificate, TrustChanged
 
@@ -22,16 +22,16 @@ class ClientTrust:
 
     def __init__(self, files: TlsFiles | None, setting: str) -> None:
         paths = () if files is None else filter(None, (files.client_ca, files.client_crl))
-        text = "".join(Path(path).read_text("ascii", "replace") for path in paths)  # OpenSSL takes both from either
+        text = "\n".join(Path(path).read_text("ascii", "replace") for path in paths)  # OpenSSL takes both from either
         self._setting = setting
         blocks = blocks_in(text) + blocks_in(text, "TRUSTED CERTIFICATE") + blocks_in(text, "X509 CERTIFICATE")
         self._authorities = list(map(Certificate.of, blocks))
         self._lists = list(map(RevocationList.of, blocks_in(text, "X509 CRL"))) if files and files.client_crl else []
         self._ends_s = self._ends()
 
-    def _ends(self) -> dict[str, float]:
-        """Return when each authority's clients are locked out, in Unix seconds, by the cause."""
-        ends_s: dict[str, float] = {}
+    def _ends(self) -> dict[tuple[str, Name], float]:
+        """Return when each authority's clients are locked out, in Unix seconds, by cause and authority."""
+        ends_s: dict[tuple[str, Name], float] = {}
         found = [("client_ca: {} has expired", one.subject, one.end_s) for one in self._authorities]
         found += [("client_crl: the list of {} has expired", one.issuer, one.end_s) for one in self._lists]
         # Only the issuer of a client's own certificate needs a list, and that may be an intermediate authority.
@@ -41,7 +41,7 @@ class ClientTrust:
             found += [("client_crl: {} has no list", name, 0.0) for name in sorted(subjects - listed - parents)]
         for cause, name, end_s in found:  # of several certificates or lists with one name, the newest counts
             text = cause.format(f"the authority {common_name_in(name)[:64]!r}")
-            ends_s[text] = max(end_s, ends_s.get(text, 0.0))
+            ends_s[text, name] = max(end_s, ends_s.get((text, name), 0.0))
         return ends_s
 
     @property
@@ -50,7 +50,7 @@ class ClientTrust:
 
     def lockouts(self) -> list[str]:
         """Return why all clients of some authority are refused now. Each text begins with the setting."""
-        return [f"{self._setting}.{cause}" for cause, end_s in self._ends_s.items() if end_s < time.time()]
+        return [f"{self._setting}.{cause}" for (cause, _), end_s in self._ends_s.items() if end_s < time.time()]
 
     def changed(self) -> TrustChanged:
         revoked = frozenset(
@@ -63,14 +63,14 @@ def certificate_of(tls: Any, setting: str) -> ClientCertificate | None:
     """Return the certificate that the client of an `ssl.SSLObject` has presented to the port with this setting."""
     if tls is None or (der := tls.getpeercert(binary_form=True)) is None:
         return None
-    root = tls._sslobj.get_verified_chain()[-1].public_bytes()  # the method is public from Python 3.13 on
-    own, authority = Certificate.of(der), Certificate.of(ssl.PEM_cert_to_DER_cert(root))
-    return ClientCertificate(setting, _authority_id(authority), _digest(own.issuer) + own.serial, int(own.end_s * 1000))
+    own, chain = Certificate.of(der), tls._sslobj.get_verified_chain()  # the method is public from Python 3.13 on
+    root = _authority_id(Certificate.of(ssl.PEM_cert_to_DER_cert(chain[-1].public_bytes()))) if chain else b""
+    return ClientCertificate(setting, root, _digest(own.issuer) + own.serial, int(own.end_s * 1000))
 
 
 def _authority_id(authority: Certificate) -> bytes:
-    return _digest(authority.subject + authority.key)  # stays the same if the authority's certificate is renewed
+    return _digest((authority.subject, authority.key))  # stays the same if the authority's certificate is renewed
 
 
-def _digest(data: bytes) -> bytes:
-    return sha256(data).digest()[:12]
+def _digest(value: object) -> bytes:
+    return sha256(repr(value).encode()).digest()[:12]

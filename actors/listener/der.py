@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import ipaddress
 import math
+import re
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import NamedTuple
@@ -17,26 +18,30 @@ _ALTERNATIVE_NAMES = bytes.fromhex("551d11")
 _INTEGER, _UTC_TIME, _GENERALISED_TIME, _SEQUENCE = 0x02, 0x17, 0x18, 0x30  # tags (RFC 5280)
 _VERSION, _EXTENSIONS, _DNS_NAME, _IP_ADDRESS = 0xA0, 0xA3, 0x82, 0x87
 
+_ENCODINGS = {0x14: "latin-1", 0x1C: "utf-32-be", 0x1E: "utf-16-be"}  # by a string's tag
+_COMMON_NAME = bytes.fromhex("550403")
+
 Element = tuple[int, bytes]  # the tag and the content
+Name = tuple[tuple[bytes, str], ...]  # (object identifier, value)
 
 
 class Certificate(NamedTuple):
     serial: bytes
-    issuer: bytes
+    issuer: Name
     start_s: float
     end_s: float
-    subject: bytes
+    subject: Name
     key: bytes
 
     @classmethod
     def of(cls, der: bytes) -> Certificate:
         serial, _, issuer, validity, subject, key, *_ = (field for tag, field in _fields(der) if tag != _VERSION)
         start_s, end_s = map(_seconds, _elements(validity))
-        return cls(serial, issuer, start_s, end_s, subject, key)
+        return cls(serial, _name(issuer), start_s, end_s, _name(subject), key)
 
 
 class RevocationList(NamedTuple):
-    issuer: bytes
+    issuer: Name
     end_s: float  # its next update, after which OpenSSL refuses all of the issuer's certificates
     entries: bytes
 
@@ -44,7 +49,7 @@ class RevocationList(NamedTuple):
     def of(cls, der: bytes) -> RevocationList:
         _, (_, issuer), _, *rest = (one for one in _fields(der) if one[0] != _INTEGER)  # the version is optional
         end_s = next((_seconds(one) for one in rest if one[0] in (_UTC_TIME, _GENERALISED_TIME)), math.inf)
-        return cls(issuer, end_s, next((content for tag, content in rest if tag == _SEQUENCE), b""))
+        return cls(_name(issuer), end_s, next((content for tag, content in rest if tag == _SEQUENCE), b""))
 
     def serials(self) -> Iterator[bytes]:
         return (_elements(entry)[0][1] for _, entry in _elements(self.entries))
@@ -52,12 +57,20 @@ class RevocationList(NamedTuple):
 
 def blocks_in(text: str, label: str = "CERTIFICATE") -> list[bytes]:
     """Return the DER of each PEM block with this label."""
-    return [base64.b64decode(part.partition("-----END")[0]) for part in text.split(f"-----BEGIN {label}-----")[1:]]
+    # Like OpenSSL, skip a block that is commented out. A byte order mark has been decoded to replacement characters.
+    block = rf"^[\ufeff\ufffd]*-----BEGIN {label}-----\s*$(.*?)^-----END"
+    return list(map(base64.b64decode, re.findall(block, text, re.MULTILINE | re.DOTALL)))
 
 
-def common_name_in(name: bytes) -> str:
-    pairs = (_elements(pair) for _, part in _elements(name) for _, pair in _elements(part))
-    return next((value.decode(errors="replace") for (_, kind), (_, value) in pairs if kind == b"\x55\x04\x03"), "")
+def common_name_in(name: Name) -> str:
+    return next((text for kind, text in name if kind == _COMMON_NAME), "")
+
+
+def _name(content: bytes) -> Name:
+    """Return a name as OpenSSL compares it: without regard to its encoding, its case or repeated spaces."""
+    pairs = (_elements(pair) for _, part in _elements(content) for _, pair in _elements(part))
+    texts = ((kind, value.decode(_ENCODINGS.get(tag, "utf-8"), "replace")) for (_, kind), (tag, value) in pairs)
+    return tuple((kind, " ".join(text.lower().split())) for kind, text in texts)
 
 
 def hosts_of(certificate: bytes) -> list[str]:

@@ -36,7 +36,7 @@ class ClientCertificate(NamedTuple):
     """What a client's verified TLS certificate depends on."""
 
     setting: str  # of the port's files
-    authority: bytes
+    authority: bytes  # the root of its chain; empty after a resumed handshake
     id: bytes
     ends_ms: int  # in Unix milliseconds
 

@@ -261,7 +261,7 @@ class Gate:
         trust = self.trust.get(certificate.setting)
         if trust is not None and certificate.id in trust.revoked:
             reason = "the client's certificate has been revoked"
-        elif trust is not None and certificate.authority not in trust.authorities:
+        elif trust is not None and certificate.authority and certificate.authority not in trust.authorities:
             reason = "the authority of the client's certificate is no longer trusted"
         elif now_ms > certificate.ends_ms:
             reason = "the client's certificate has expired"

@@ -247,7 +247,7 @@ class Authentication:
         if users := self._gate.take_expired(time_ms):
             self._review(lambda one: one.permission.user in users)
         if self._gate.take_expired_certificates(time_ms):
-            self._review(_has_certificate)
+            self._review(self._is_withdrawn)
         for number, attempt in list(self._attempts.items()):
             late = self._clock.now_ms - attempt.began_ms >= DIRECTORY_MS
             if late and attempt.bye is None and isinstance(attempt.check, DirectoryCheck):
@@ -280,7 +280,10 @@ class Authentication:
     def trust(self, event: TrustChanged) -> None:
         """Close the connections whose certificate a port's new files refuse."""
         self._gate.trust[event.setting] = event
-        self._review(_has_certificate)
+        self._review(self._is_withdrawn)
+
+    def _is_withdrawn(self, connection: Connection) -> bool:
+        return self._gate.withdrawn(connection.certificate, self._clock.time_us // 1000) is not None
 
     def current(self, connection: Connection) -> Permission | LoginRefused:
         """Return a connection's permission under the current users, or why its login has ended."""
@@ -303,10 +306,6 @@ class Authentication:
                 self._connections.refuse(connection, Bye("permission", "what this user may receive has changed"))
             else:
                 connection.permission = current
-
-
-def _has_certificate(connection: Connection) -> bool:
-    return connection.certificate is not None
 
 
 def _listener(connection: Connection) -> str:

@@ -32,7 +32,8 @@ class MovedLogin(msgspec.Struct, array_like=True):
     def of(cls, connection: Connection, hello: Hello) -> MovedLogin:
         hello = msgspec.structs.replace(hello, client_id=connection.client_id, password="")
         permission, login = connection.permission, connection.credentials
-        return cls(hello, connection.is_renamed, permission.user, permission.identity, *login[2:-1])
+        own = login.ends_ms, login.guest, login.is_anonymous, login.listener, login.proof, login.token_key
+        return cls(hello, connection.is_renamed, permission.user, permission.identity, *own)
 
     def apply(self, connection: Connection, gate: Gate, clock: Clock) -> None:
         """Give a connection this login, under the current users. Raises Refusal if the login has ended."""

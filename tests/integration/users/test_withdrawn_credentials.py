@@ -140,3 +140,11 @@ def test_an_authority_without_a_list_is_locked_out(tmp_path):
     trust = ClientTrust(TlsFiles("", "", str(both), str(one.revoke(one.file))), "tls")
     assert trust.lockouts() == ["tls.client_crl: the authority 'other' has no list"]
     assert ClientTrust(TlsFiles("", "", str(both)), "tls").lockouts() == []
+
+
+def test_an_authority_that_is_commented_out_does_not_count(tmp_path):
+    one, other = Authority(tmp_path, "one"), Authority(tmp_path, "other")
+    comment = "".join(f"# {line}\n" for line in other.file.read_text().splitlines())
+    (both := tmp_path / "both.pem").write_text(one.file.read_text() + comment, encoding="utf-8-sig", newline="\r\n")
+    changes = [ClientTrust(TlsFiles("", "", str(path)), "tls").changed() for path in (both, one.file)]
+    assert changes[0] == changes[1] != ClientTrust(None, "tls").changed()
