@@ -35,6 +35,7 @@ from actors.commands.user_import import PASSWORD_CHARACTERS, UserImport, made_id
 from actors.commands.user_list import show_users
 from actors.commands.user_table import read_user_table
 from actors.startup.run_files import running
+from actors.storage.listed_users import ListedUsers
 from actors.storage.stored_users import users_in_force, users_reader
 from cluster.config import Config
 from cluster.errors import KittiwakeError
@@ -42,6 +43,7 @@ from cluster.helpers.quantities import plural
 from cluster.readings import TableOptions
 from cluster.users.document import BAN, User, UsersDocument, attribute_error, attribute_value
 from cluster.users.editing import NEW_FILE, names_in, with_user, without_user
+from cluster.users.missing import missing_in
 from cluster.users.names import user_name_error
 from cluster.users.secrets import (
     MADE_BYTES,
@@ -187,6 +189,8 @@ def add(
             known_roles = ", ".join(roles) or "none; this is one: operator: {publish: all, receive: all}"
             raise CommandFailure(f"{wrong} {'A new file' if is_new else source} has {known_roles}")
 
+    if config.store.url is None and name in missing_in(ListedUsers(config).read()):
+        click.echo(f"warning: the data of the missing user {name} are deleted, because this is a new user", err=True)
     # A mistake is reported before the user is asked to confirm or to type a password.
     check(before, path)
     if not yes and (is_new or config.store.url is None):  # stored users are always in force

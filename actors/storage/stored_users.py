@@ -97,7 +97,8 @@ def adopt_local_users(store: SharedStore, config: Config, say: Callable[[str], N
         if not is_copied:
             return stored
         UsersReader(path).read(is_strict=True)  # also checks the file's permissions
-        return stored.with_file(path, path.read_text(encoding="utf-8-sig"))[0]
+        copied = stored.with_file(path, path.read_text(encoding="utf-8-sig"))[0]
+        return msgspec.structs.replace(copied, listed=dict(ListedUsers(config).read()))
 
     stored = change_users(store, adopt)
     if is_copied:

@@ -184,10 +184,7 @@ class DefinitionList:
             permission = self._permission(condition)
             users = self._users_document()
             identity = definers.get(condition.user, "")  # tells the definer from a later user with the same name
-            is_unknown = permission is None and users is not None and condition.user not in users.users
-            if users is not None and (
-                (is_unknown and not users.had_guests) or users.has_removed(condition.user, identity)
-            ):
+            if users is not None and users.has_removed(condition.user, identity):
                 self.discard(condition.name)
                 continue
             if identity := identity or ("" if permission is None else permission.identity):

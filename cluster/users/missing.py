@@ -20,7 +20,7 @@ from hashlib import sha256
 import msgspec
 from msgspec.structs import replace
 
-from cluster.users.document import User, UsersDocument
+from cluster.users.document import BAN, User, UsersDocument
 
 KEPT_MS = 86_400_000
 GUESTS = ""
@@ -43,7 +43,10 @@ Memory = Mapping[str, Listed]
 def follow(memory: Memory, document: UsersDocument, now_ms: int) -> tuple[dict[str, Listed], UsersDocument]:
     """Return the memory after reading a users file, and the users in force."""
     after, users = {}, dict(document.users)
+    banned = {name for name, user in users.items() if user == BAN}  # such an entry brings nobody back
     for name, user in document.users.items():
+        if name in banned:
+            continue
         former, logins = memory.get(name), _logins(user)
         given_id = "" if former is None or user.id else former.given_id
         if former is not None and former.missing_ms is not None and not user.id and not {*logins} & {*former.logins}:
@@ -54,7 +57,7 @@ def follow(memory: Memory, document: UsersDocument, now_ms: int) -> tuple[dict[s
             after[name] = Listed(user.id, logins, None, given_id)
     if document.has_guests:
         after[GUESTS] = Listed("", ())
-    for name in sorted(memory.keys() - users.keys() - after.keys()):
+    for name in sorted(memory.keys() - (users.keys() - banned) - after.keys()):
         former = memory[name]
         since_ms = now_ms if former.missing_ms is None else former.missing_ms
         if now_ms < since_ms + KEPT_MS:

@@ -11,7 +11,7 @@ from cluster import connect
 from cluster.errors import KittiwakeError
 from cluster.mqtt.packets import DisconnectPacket
 from cluster.users import missing
-from cluster.users.document import Certificates, Role, User, UsersDocument
+from cluster.users.document import BAN, Certificates, Role, User, UsersDocument
 from cluster.users.secrets import stored_secret
 from tests.integration.commands.user_store_support import Machine
 from tests.support.brokers.edge_commands import edge, write
@@ -129,6 +129,14 @@ def test_the_guests_keep_their_data_while_their_section_is_missing():
     for now_ms, is_removed in ((1, False), (missing.KEPT_MS, False), (missing.KEPT_MS + 1, True)):
         memory, in_force = missing.follow(memory, without, now_ms)
         assert (in_force.has_removed("lamp", ""), list(in_force.users)) == (is_removed, ["boss"])
+
+
+def test_banning_a_missing_user_deletes_nothing():
+    memory, _ = missing.follow({}, UsersDocument(users={"bolt": User("r", certificate="bolt", id="a")}), 0)
+    for users in ({}, {"bolt": BAN}):
+        memory, in_force = missing.follow(memory, UsersDocument(users=users), 1)
+    assert (in_force.has_removed("bolt", "a"), in_force.users["bolt"].disabled) == (False, True)
+    assert missing.follow(memory, UsersDocument(users=users), 2 * missing.KEPT_MS)[1].users == users
 
 
 @conversation
