@@ -79,6 +79,7 @@ class CertificateFiles:
         self.is_loaded = True
         self.trust = ClientTrust(None, setting)
         self.on_trust: Callable[[TrustChanged], None] = lambda _: None
+        self._is_trust_due = files.client_crl is not None
         self._warned_end_s = math.inf  # the `ClientTrust.end_s` of which the log has warned
         try:
             self.contexts, self._ends_s, self.trust = self._load()
@@ -127,8 +128,14 @@ class CertificateFiles:
             self.is_loaded = True
             paths = self._files.certificate, self._files.client_ca, self._files.client_crl
             log.info("now serving the new certificate files: %s", ", ".join(filter(None, paths)))
-            self.on_trust(self.trust.changed())
+            self._is_trust_due = True
+            self.announce_trust()
             self._warn()
+
+    def announce_trust(self) -> None:
+        if self._is_trust_due:
+            self._is_trust_due = False
+            self.on_trust(self.trust.changed())
 
     def gauges(self) -> dict[str, int]:
         """Return the times until the files expire, in microseconds. They are negative after expiry."""

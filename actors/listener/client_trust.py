@@ -40,7 +40,7 @@ class ClientTrust:
             parents = {one.issuer for one in self._authorities if one.issuer != one.subject}
             found += [("client_crl: {} has no list", name, 0.0) for name in sorted(subjects - listed - parents)]
         for cause, name, end_s in found:  # of several certificates or lists with one name, the newest counts
-            text = cause.format(f"the authority {common_name_in(name)[:64]!r}")
+            text = cause.format(_named(name))
             ends_s[text, name] = max(end_s, ends_s.get((text, name), 0.0))
         return ends_s
 
@@ -50,7 +50,11 @@ class ClientTrust:
 
     def lockouts(self) -> list[str]:
         """Return why all clients of some authority are refused now. Each text begins with the setting."""
-        return [f"{self._setting}.{cause}" for (cause, _), end_s in self._ends_s.items() if end_s < time.time()]
+        now_s = time.time()
+        causes = [cause for (cause, _), end_s in self._ends_s.items() if end_s < now_s]
+        early = {one.issuer for one in self._lists} - {one.issuer for one in self._lists if one.start_s <= now_s}
+        causes += [f"client_crl: the list of {_named(name)} is not valid yet" for name in sorted(early)]
+        return [f"{self._setting}.{cause}" for cause in causes]
 
     def changed(self) -> TrustChanged:
         revoked = frozenset(
@@ -63,9 +67,16 @@ def certificate_of(tls: Any, setting: str) -> ClientCertificate | None:
     """Return the certificate that the client of an `ssl.SSLObject` has presented to the port with this setting."""
     if tls is None or (der := tls.getpeercert(binary_form=True)) is None:
         return None
-    own, chain = Certificate.of(der), tls._sslobj.get_verified_chain()  # the method is public from Python 3.13 on
-    root = _authority_id(Certificate.of(ssl.PEM_cert_to_DER_cert(chain[-1].public_bytes()))) if chain else b""
-    return ClientCertificate(setting, root, _digest(own.issuer) + own.serial, int(own.end_s * 1000))
+    verified = tls._sslobj.get_verified_chain() or ()  # the method is public from Python 3.13 on
+    chain = [Certificate.of(ssl.PEM_cert_to_DER_cert(one.public_bytes())) for one in verified] or [Certificate.of(der)]
+    # OpenSSL checks only the client's own certificate, because otherwise every authority would need a list.
+    ids = tuple(_digest(one.issuer) + one.serial for one in chain[:-1] or chain)
+    root = _authority_id(chain[-1]) if verified else b""
+    return ClientCertificate(setting, root, ids, int(chain[0].end_s * 1000))
+
+
+def _named(name: Name) -> str:
+    return f"the authority {common_name_in(name)[:64]!r}"
 
 
 def _authority_id(authority: Certificate) -> bytes:

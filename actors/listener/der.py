@@ -42,14 +42,17 @@ class Certificate(NamedTuple):
 
 class RevocationList(NamedTuple):
     issuer: Name
+    start_s: float
     end_s: float  # its next update, after which OpenSSL refuses all of the issuer's certificates
     entries: bytes
 
     @classmethod
     def of(cls, der: bytes) -> RevocationList:
-        _, (_, issuer), _, *rest = (one for one in _fields(der) if one[0] != _INTEGER)  # the version is optional
+        _, (_, issuer), start, *rest = (one for one in _fields(der) if one[0] != _INTEGER)  # the version is optional
         end_s = next((_seconds(one) for one in rest if one[0] in (_UTC_TIME, _GENERALISED_TIME)), math.inf)
-        return cls(_name(issuer), end_s, next((content for tag, content in rest if tag == _SEQUENCE), b""))
+        return cls(
+            _name(issuer), _seconds(start), end_s, next((content for tag, content in rest if tag == _SEQUENCE), b"")
+        )
 
     def serials(self) -> Iterator[bytes]:
         return (_elements(entry)[0][1] for _, entry in _elements(self.entries))

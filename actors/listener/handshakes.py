@@ -126,6 +126,7 @@ class Handshakes:
     def begin(self, client: Handshaking, *, is_mqtt: bool = False) -> None:
         """Start the timeout for a new connection, and reload the certificate if it has changed."""
         self.files.refresh()
+        self.files.announce_trust()  # not earlier, because the state machine starts after the port is bound
         if (aborted := len(self._pending) - MAX_PENDING) >= 0:
             # Several connections begin in one iteration, and an aborted one stays listed until the next.
             next(islice(self._pending, aborted, None)).abort_handshake(f"{MAX_PENDING} handshakes are pending")

@@ -37,12 +37,12 @@ class ClientCertificate(NamedTuple):
 
     setting: str  # of the port's files
     authority: bytes  # the root of its chain; empty after a resumed handshake
-    id: bytes
+    ids: tuple[bytes, ...]  # its own, and those of its intermediate authorities
     ends_ms: int  # in Unix milliseconds
 
 
 class TrustChanged(NamedTuple):
-    """A port has reloaded its TLS files. The ids are those of `ClientCertificate`."""
+    """A port has revocation lists, or has reloaded its TLS files. The ids are those of `ClientCertificate`."""
 
     setting: str
     authorities: frozenset[bytes]

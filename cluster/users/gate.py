@@ -174,7 +174,7 @@ class Gate:
         """The users whose entry the last `install` has changed or removed."""
         self._expiries: list[tuple[int, str]] = []  # (Unix ms, user) of the secrets that expire, the latest first
         self.trust: dict[str, TrustChanged] = {}
-        """By setting, the authorities and revocations of each port whose TLS files have changed since the start."""
+        """The latest of each port, by its setting."""
         self._certificate_ends_ms = math.inf  # the earliest expiry of a certificate that has passed `withdrawn`
         self.key = key
         self._document = UsersDocument()
@@ -259,7 +259,7 @@ class Gate:
         if certificate is None:
             return None
         trust = self.trust.get(certificate.setting)
-        if trust is not None and certificate.id in trust.revoked:
+        if trust is not None and not trust.revoked.isdisjoint(certificate.ids):
             reason = "the client's certificate has been revoked"
         elif trust is not None and certificate.authority and certificate.authority not in trust.authorities:
             reason = "the authority of the client's certificate is no longer trusted"

@@ -62,6 +62,19 @@ async def test_a_withdrawn_certificate_ends_its_connection_without_a_will(tmp_pa
 
 
 @conversation
+async def test_a_device_of_a_revoked_intermediate_authority_is_refused(tmp_path):
+    root = Authority(tmp_path, "root")
+    middle, (port,) = Authority(tmp_path, "middle", parent=root), free_ports(1)
+    certificate, key = middle.certificate("lamp", name="lamp")
+    certificate.write_text(certificate.read_text() + middle.file.read_text())
+    lists = tmp_path / "lists.pem"
+    lists.write_text(root.revoke(middle.file).read_text() + middle.revoke(root.file).read_text())
+    files = files_of(root, "server", client_ca=str(root.file), client_crl=str(lists))
+    async with serving(MqttSettings(listeners=[MqttListener(port=port, tls=files)])):
+        assert (await Device().connect(port, tls=trusting(root, (certificate, key)))).answer.reason
+
+
+@conversation
 async def test_a_revoked_sdk_client_is_told_why(tmp_path):
     authority = Authority(tmp_path)
     (certificate, key), server = authority.certificate("ana", name="ana"), authority.certificate(LOOPBACK)
@@ -77,7 +90,7 @@ async def test_a_revoked_sdk_client_is_told_why(tmp_path):
 
 
 def test_a_login_ends_when_its_certificate_expires():
-    gate, certificate = Gate(), ClientCertificate("client_port.tls", b"ca", b"1", ends_ms=1000)
+    gate, certificate = Gate(), ClientCertificate("client_port.tls", b"ca", (b"1",), ends_ms=1000)
     login = LoggedIn(EVERYTHING_ALLOWED, "lamp", certificate=certificate)
     assert gate.current(login, 0) == login.permission
     assert [gate.take_expired_certificates(now_ms) for now_ms in (999, 4000, 4000)] == [False, True, False]

@@ -18,13 +18,16 @@ DAY = datetime.timedelta(days=1)
 class Authority:
     """A test certificate authority. `file` is its certificate, which clients pass as `ca`."""
 
-    def __init__(self, folder: Path, name: str = "ca", *, key_usage: bool = True) -> None:
+    def __init__(
+        self, folder: Path, name: str = "ca", *, key_usage: bool = True, parent: Authority | None = None
+    ) -> None:
         self._folder = folder
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._subject = _named(name)
-        builder = _builder(self._subject, self._subject, self._key, self._key, signs=True, key_usage=key_usage)
+        issuer = parent or self
+        builder = _builder(self._subject, issuer._subject, self._key, issuer._key, signs=True, key_usage=key_usage)
         self.file = folder / f"{name}.pem"
-        self.file.write_bytes(builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+        self.file.write_bytes(builder.sign(issuer._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
 
     def server(self, *hosts: str, expired: bool = False, trusts: Authority | None = None) -> ssl.SSLContext:
         """Return a server TLS context. `trusts` is the authority whose client certificates it accepts."""
