@@ -57,6 +57,10 @@ from cluster.users.secrets import (
 from cluster.users.template import AttributeValue
 
 FOREVER_S = 100 * 365 * 86_400
+UNLISTED = (
+    "warning: a token, the hook or a certificate can admit a user who is not listed; `kittiwake user disable` bans a "
+    "name, and `kittiwake clients delete --prefix {}/` deletes its sessions"
+)
 REMAINS = (
     "the retained messages, dead letters and stored readings of {} stay, also in the lake, the map's history and "
     'backups; see "Erase a customer" in the manual'
@@ -318,6 +322,9 @@ def disable(name: str, config_path: str | None) -> None:
 
     def edit(text: str, source: str) -> str:
         document = parse_users(text, source)
+        holder = next((other for other, one in document.users.items() if one.certificate == name), name)
+        if name not in document.users and holder != name:
+            raise CommandFailure(f"{name} is the certificate of the user {holder}; disable that user")
         if name in document.users or not document.has_guests or user_name_error(name):
             return with_user(text, name, replace(_user_in(document, name), disabled=True), source)
         click.echo(f"{name} is not listed, so it gets an entry that bans the name", err=True)
@@ -354,6 +361,8 @@ def remove(name: str, config_path: str | None) -> None:
         document = parse_users(text, source)
         if name not in document.users and name in users_in_force(config, users_reader(config)).users:
             return text
+        if document.has_guests:
+            click.echo(UNLISTED.format(name), err=True)
         _user_in(document, name)
         if len(document.users) == 1 and not document.has_guests:
             raise CommandFailure(

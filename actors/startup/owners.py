@@ -86,7 +86,7 @@ def check_data_directory(config: Config, path: str | Path | None, *, fresh: bool
         or is_moved
         or owner.name == config.name
         or _is_same_file(file, owner.file)
-        or (not file and not fresh)
+        or not (file or fresh or directory == load_config(None).directory)  # --directory has made up the name
     ):
         return
     elif _is_configured(owner):
