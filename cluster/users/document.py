@@ -183,6 +183,8 @@ class User(Settings, frozen=True, omit_defaults=True):
 
 BAN = User("", disabled=True)
 """The entry that locks out a guest. It alone needs no role."""
+GUESTS = "\0unlisted"
+"""Stands for all guests while the sections that admit them are missing (`missing.py`). No user can have this name."""
 
 
 class Certificates(Settings, frozen=True, omit_defaults=True):
@@ -207,8 +209,6 @@ class UsersDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     tokens: Tokens | None = None
     hook: Hook | None = None
     certificates: Certificates | None = None
-    had_guests: bool = False
-    """Whether the last section that admits guests has been missing for less than a day (`missing.py`)."""
 
     @property
     def has_guests(self) -> bool:
@@ -222,7 +222,7 @@ class UsersDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
         """
         entry = self.users.get(name)
         if entry is None:
-            return bool(identity) or not (self.has_guests or self.had_guests)
+            return bool(identity) or not (self.has_guests or GUESTS in self.users)
         return entry.id not in ("", identity)
 
 

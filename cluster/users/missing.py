@@ -20,11 +20,9 @@ from hashlib import sha256
 import msgspec
 from msgspec.structs import replace
 
-from cluster.users.document import BAN, User, UsersDocument
+from cluster.users.document import BAN, GUESTS, User, UsersDocument
 
 KEPT_MS = 86_400_000
-GUESTS = ""
-"""Stands for all users whom `tokens`, `hook` or `certificates` admits. They are missing if these sections are."""
 
 
 class Listed(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -63,8 +61,7 @@ def follow(memory: Memory, document: UsersDocument, now_ms: int) -> tuple[dict[s
         if now_ms < since_ms + KEPT_MS:
             after[name] = replace(former, missing_ms=since_ms)
             users[name] = User("", disabled=True, id=former.id or former.given_id)
-    had_guests = users.pop(GUESTS, None) is not None
-    return after, replace(document, users=users, had_guests=had_guests)
+    return after, replace(document, users=users)
 
 
 def missing_in(memory: Memory) -> list[str]:
@@ -90,7 +87,7 @@ def missing_warning(before: Memory, after: Memory) -> list[str]:
 
 
 def _named(names: list[str]) -> str:
-    return ", ".join(repr(one) if one else "the users who are not listed" for one in names[:5]) + (
+    return ", ".join(repr(one) if one != GUESTS else "the users who are not listed" for one in names[:5]) + (
         f" and {len(names) - 5:,} more" if len(names) > 5 else ""
     )
 
