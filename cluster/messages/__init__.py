@@ -80,7 +80,6 @@ from cluster.messages.events import STORE_UNAVAILABLE as STORE_UNAVAILABLE
 from cluster.messages.events import Authenticated as Authenticated
 from cluster.messages.events import ClientBytes as ClientBytes
 from cluster.messages.events import ClientCaughtUp as ClientCaughtUp
-from cluster.messages.events import ClientCertificate as ClientCertificate
 from cluster.messages.events import ClientClosed as ClientClosed
 from cluster.messages.events import ClientConnected as ClientConnected
 from cluster.messages.events import ClientFree as ClientFree
@@ -222,6 +221,7 @@ from cluster.messages.membership import Witnesses as Witnesses
 from cluster.messages.operators import Answer as Answer
 from cluster.messages.operators import ChangeSessions as ChangeSessions
 from cluster.messages.operators import ClientsEnded as ClientsEnded
+from cluster.messages.operators import EndClients as EndClients
 from cluster.messages.operators import Explain as Explain
 from cluster.messages.operators import Explained as Explained
 from cluster.messages.operators import ListClients as ListClients
@@ -339,6 +339,7 @@ from cluster.messages.transition import Settled as Settled
 from cluster.messages.transition import StreamEnd as StreamEnd
 from cluster.messages.transition import Switch as Switch
 from cluster.messages.transition import TransitionMessage
+from cluster.messages.users import ClientCertificate as ClientCertificate
 from cluster.messages.users import PasswordsVerified as PasswordsVerified
 from cluster.messages.users import Users as Users
 from cluster.messages.users import UsersInForce as UsersInForce

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from cluster.messages.ids import Peer
 from cluster.messages.membership import Node
 from cluster.messages.past import ClockSynced, Offsets, StoredRows
+from cluster.messages.users import ClientCertificate
 
 
 class Received(NamedTuple):
@@ -30,15 +31,6 @@ SDK_LISTENER, MAIN_LISTENER = "sdk", "mqtt"
 """The listener names of `client_port` and `mqtt.port`."""
 HTTP_LISTENER = "http"
 """The listener name of the HTTP API and of NGSI-v2. Their callers also need `sdk`, through which they are connected."""
-
-
-class ClientCertificate(NamedTuple):
-    """What a client's verified TLS certificate depends on."""
-
-    setting: str  # of the port's files
-    authority: bytes  # the root of its chain; empty after a resumed handshake
-    ids: tuple[bytes, ...]  # its own, and those of its intermediate authorities
-    ends_ms: int  # in Unix milliseconds
 
 
 class TrustChanged(NamedTuple):

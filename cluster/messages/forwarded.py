@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from cluster.messages.events import ClientCertificate
+from cluster.messages.users import ClientCertificate
 
 
 class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=19, gc=False):

@@ -2,7 +2,18 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from cluster.messages.base import Message
+
+
+class ClientCertificate(NamedTuple):
+    """What a client's verified TLS certificate depends on."""
+
+    setting: str  # of the port's files
+    authority: bytes  # the root of its chain; empty after a resumed handshake
+    ids: tuple[bytes, ...]  # its own, and those of its intermediate authorities
+    ends_ms: int  # in Unix milliseconds
 
 
 class Users(Message, frozen=True, array_like=True, tag=95, gc=False):

@@ -7,6 +7,7 @@ import pytest
 import yaml
 from msgspec.structs import replace
 
+from actors.commands import user_change
 from actors.commands.user_check import verdicts
 from cluster import connect
 from cluster.errors import RejectedError
@@ -17,6 +18,7 @@ from cluster.ngsi.publication import apply_as
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 from cluster.users.document import Role, User, UsersDocument
+from cluster.users.editing import without_user
 from cluster.users.permission import Permission
 from cluster.users.secrets import stored_secret
 from tests.ngsi.support import SECRET, login
@@ -71,9 +73,9 @@ def write_customers(directory, **customers):
         "customer": {"publish": "all", "receive": 'customer == "{user.customer}"', "past": "1d"},
     }
     secrets = [str(stored_secret(SECRET))]
-    users = {"maria": {"role": "operator", "secrets": secrets}}
+    users = {"maria": {"role": "operator", "secrets": [*secrets]}}
     for name, (customer, id) in customers.items():
-        users[name] = {"role": "customer", "secrets": secrets, "attributes": {"customer": customer}, "id": id}
+        users[name] = {"role": "customer", "secrets": [*secrets], "attributes": {"customer": customer}, "id": id}
     path = directory / "users.new"
     path.write_text(yaml.safe_dump({"roles": roles, "users": users}))
     path.chmod(0o600)
@@ -126,7 +128,12 @@ def test_the_subscriptions_of_a_user_end_with_the_user(tmp_path, change):
             kept = await api.subscribe(f"{hook.url}/bea", headers=login("bea"))
             if "down" in change:
                 await server.aclose()
-            write_customers(tmp_path, bea=("bolt", "b"), **{} if change == "removed" else {"ana": ("bolt", "c")})
+            if change == "removed":
+                await user_change.change(
+                    broker.config, lambda text, file: without_user(text, "ana", file), removed="ana"
+                )
+            else:
+                write_customers(tmp_path, bea=("bolt", "b"), ana=("bolt", "c"))
             if "down" in change:
                 api = await server.enter_async_context(ngsi_api(broker.config))
 

@@ -32,6 +32,9 @@ MESSAGES = typing.get_args(messages.AnyMessage)
 def draw(kind: Any, rng: random.Random) -> Any:
     """Return a random value of a field's type."""
     origin, parts = typing.get_origin(kind), typing.get_args(kind)
+    if origin is typing.Annotated:
+        value = draw(parts[0], rng)
+        return draw(kind, rng) if value == "" and parts[1].min_length else value
     if kind is int:
         return rng.choice((0, 1, 127, 128, 65536, (1 << 63) - 1, (1 << 64) - 1, -1, -(1 << 63), rng.getrandbits(40)))
     if kind is bool:
@@ -62,7 +65,7 @@ def draw(kind: Any, rng: random.Random) -> Any:
 
 
 def draw_struct(kind: type[msgspec.Struct], rng: random.Random) -> Any:
-    hints = typing.get_type_hints(kind)
+    hints = typing.get_type_hints(kind, include_extras=True)
     return kind(**{name: draw(hints[name], rng) for name in kind.__struct_fields__})
 
 

@@ -52,6 +52,7 @@ from cluster.messages import (
     LaneDown,
     LaneUp,
     Left,
+    Log,
     Message,
     MoveClients,
     OperatorRequest,
@@ -268,7 +269,7 @@ class World:
                         self.check_users(peer, message)
                     if peer in self.processes:
                         self.processes[peer].inbox.append(message)
-                case Disconnect():
+                case Disconnect() | Log(is_change=True):
                     pass
                 case _:
                     raise AssertionError(f"{one} from the coordinator")

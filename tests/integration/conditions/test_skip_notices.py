@@ -117,7 +117,7 @@ async def test_the_operator_is_notified_for_a_named_condition():
         await lab.define("warm", RULE)
         await lab.publish(UNTIMED)
         await cluster.wait_until(2)
-        assert [one.text.partition(",")[0] for one in logged] == [
+        assert [one.text.partition(",")[0] for one in logged if not one.is_change] == [
             'condition warm: the rule skipped 1 reading (no_time): time is "noon"'
         ]
 

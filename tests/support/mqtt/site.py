@@ -36,7 +36,7 @@ class Site(MqttWorld):
         self.wait(1)
 
     def _record(self, _, instructions):
-        self.log += [one.text for one in instructions if isinstance(one, Log)]
+        self.log += [one.text for one in instructions if isinstance(one, Log) and not one.is_change]
         return instructions
 
     def login(self, name, version=5, user="operator", **fields):
