@@ -73,11 +73,11 @@ def check_data_directory(config: Config, path: str | Path | None, *, fresh: bool
     Args:
         fresh: The caller will erase the data, so a mere doubt suffices.
     """
-    directory, file = config.directory, path and os.path.abspath(path)
+    directory, file = config.directory, os.path.abspath(path) if path else None
     owner, cluster = recorded_owner(directory), running_at(directory.absolute())
     is_moved = owner is not None and owner.directory != os.path.realpath(directory)  # or copied
     if cluster is not None and is_process(cluster.run):  # its release may keep no record
-        started = cluster.run.file and cluster.run.file.path
+        started = cluster.run.file.path if cluster.run.file else None
         if cluster.run.name == config.name or is_moved or _is_same_file(started, file):
             return
         name, reason = cluster.run.name, "which is running"
