@@ -92,8 +92,7 @@ class Connected(MqttClient, Actor):
         self.site.network.first[self.name], self.is_plain, connection = slot, False, self.connections[-1]
         if connection.is_in and not connection.is_over:
             connection.said_goodbye = True
-            connection.send(packets.DisconnectPacket())
-            connection.socket.close()
+            connection.send(packets.DisconnectPacket())  # it reads on until the broker closes, or QoS 0 would be lost
 
     def _excuse_for(self, connection):
         if self.name in self.site.cut_off:
