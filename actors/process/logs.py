@@ -75,7 +75,7 @@ def forward(line: str, source: str) -> None:
 
 @functools.cache
 def account() -> str:
-    """Return `USER@HOST` for the log of changes. Under `sudo`, the name of whoever has called it follows."""
+    """Return `USER@HOST` for the log of changes. Under `sudo`, the calling user's name follows."""
     try:
         user = pwd.getpwuid(os.getuid()).pw_name
     except KeyError:  # a container's user may have no name

@@ -4,8 +4,8 @@
     _kittiwake/owner.json    in the matched output
     _owner/owner.json        in the lake
 
-Data without a readable record are adopted. The hard case is to tell a renamed or moved cluster from a second one, which
-a name cannot do, and which an id cannot do for a copy. The difference is whether the recorded owner *is still there*:
+Data without a readable record are adopted. A name cannot distinguish a renamed cluster from a second one, and an id
+cannot distinguish a moved cluster from a copy. So the check is whether the recorded owner *is still there*:
 
 * A data directory is another's while that cluster runs in it, or while its configuration file still names it.
 * An output or a lake belongs to an id, which stays with the data directory or the store, also in a backup and after

@@ -319,7 +319,7 @@ class MqttLogin:
 
     @property
     def will(self) -> LoginWill:
-        """The will, for the connection point that takes this login. CONNACK deletes it here."""
+        """The will to pass to the session's connection point. This copy is deleted once CONNACK is sent."""
         assert self.connect is not None and self._instance is not None, "a will before CONNECT"  # noqa: PT018
         will = self.connect.will
         delay_s = 0 if will is None else min(will.properties.will_delay_interval or 0, self._expiry_s)

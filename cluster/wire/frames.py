@@ -1117,7 +1117,7 @@ class KeepIdentifiers(Frame, frozen=True, array_like=True, tag=30, gc=False):
 
 
 class BeginSession(Frame, frozen=True, array_like=True, tag=31, gc=False):
-    """A persistent session's CONNACK is written. `begins_anew` frees all packet identifiers."""
+    """Report that a persistent session's CONNACK was sent. `begins_anew` frees all packet identifiers."""
 
     begins_anew: bool = False
     ends_with_connection: bool = False

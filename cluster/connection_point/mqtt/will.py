@@ -10,7 +10,7 @@ A will is on disk before its CONNACK, and until it has ENDED. A persistent sessi
 that is DUE. Any other will is a note (`notes.py`). The exception is a clean session that logs in while the disk is full
 or the store is unreachable: it is admitted with a warning, and its note follows. A restart finds a will DUE or HELD.
 
-A will has one publication id, whoever sends it and however often, so subscribers get it once.
+A will has one publication id, at every connection point and on every attempt, so subscribers get it once.
 
 **A move** (`migration/handover.py`) always leaves the will on at least one disk:
 
@@ -41,14 +41,14 @@ from cluster.users.gate import LoggedIn
 
 class State(Enum):
     CONNECTING = auto()
-    """The login is pending. If it is abandoned, the will is discarded, and the device's older will stands."""
+    """The login is pending. If it is abandoned, the will is discarded, and the device's older will remains."""
     CONNECTED = auto()
     LEAVING = auto()
     """This is the donor's copy. It is kept until the receiver has stored its own."""
     DELAYED = auto()
     """The will of an offline persistent session waits for its will delay, or for the session's end [3.1.2-8]."""
     HELD = auto()
-    """The device may be alive, so the will waits for its return (`will_holds.py`), and for a longer will delay."""
+    """The will waits for the device to reconnect (`will_holds.py`), or for its will delay if that is longer."""
     DUE = auto()
     """The will waits until the cluster serves, and no connection point knows of a return (`will_watch.py`)."""
     PUBLISHING = auto()

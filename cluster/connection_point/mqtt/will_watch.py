@@ -137,7 +137,7 @@ class WillWatch:
         self._board.post(query, decide)
 
     def logged_in(self, client_id: str, login_us: int, digest: bytes = b"") -> None:
-        """Record a login that has got its CONNACK, and have the device's older wills dropped."""
+        """Record a completed login, and ask the owners of the device's older wills to discard them."""
         self._order.record(client_id, login_us)
         for slot, number in (own := self._older_wills(login_us, client_id)):
             self._board.answer(slot, number, has_returned=True)

@@ -330,7 +330,7 @@ class Wills:
     # Restarts ---------------------------------------------------------------------------------------------------------
 
     def restore(self, recovered: Recovered, sessions: Iterable[Session], move_s: int) -> None:
-        """Hold the stored wills. A session that is cut waits at least `move_s`, because its socket may have moved."""
+        """Hold the stored wills. That of a moving session waits at least `move_s`, as its socket may have left."""
         for session in sessions:
             self.take_over(session)
             if self._of(session) is not None:
@@ -467,7 +467,7 @@ class Wills:
         return will.batch is not None and self._journal.has(will.batch)
 
     def _write_session(self, session: Session) -> None:
-        """Store a persistent session's newest will. That of a pending login stands in for the older one."""
+        """Store a persistent session's newest will. A pending login's will replaces the older one on disk."""
         durable, pending = session.as_durable, self._of(session, is_connecting=True)
         will = pending if pending is not None and pending.batch is not None else self._of(session)
         stored = durable.mqtt = durable.mqtt or MqttState()

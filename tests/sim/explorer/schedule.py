@@ -71,7 +71,7 @@ class Fault:
 class Schedule:
     """seed: decides the order of the deliveries that the other fields leave open.
 
-    faults: none, one, or two. The steps of the second begin anew with the first.
+    faults: none, one, or two. The second fault's steps are counted from the first fault.
     """
 
     operation: str
