@@ -59,6 +59,14 @@ class Connected(MqttClient, Actor):
             self._ended(connection)
             await asyncio.sleep(0)  # `_ended` may have cancelled this task
 
+    async def dial(self, **options):
+        if self.connections and not self.connections[-1].is_in:
+            self._login_failed(self.connections[-1], self._excuse_for(self.connections[-1]))
+        return await super().dial(**options)
+
+    def _login_failed(self, connection, excuse):
+        """Do nothing. The attempt has used up its crash, which must not excuse the end of a later connection."""
+
     async def _work(self, connection):
         self.is_ready = True
 
@@ -189,6 +197,10 @@ class Subscriber(Connected):
             self.account.excuse(connection.excuse)
         elif not self._request.qos and connection.excuse:  # only what was in flight, or not yet stored as sent
             self.account.excuse(connection.excuse, self.site.now - IN_FLIGHT_S)
+
+    def _login_failed(self, connection, excuse):
+        if excuse == "crashed" and self.is_persistent and not self._request.qos:  # in flight behind the CONNACK
+            self.account.excuse(excuse, connection.began - IN_FLIGHT_S)
 
     def receive(self, connection, packet):
         if isinstance(packet, packets.SubackPacket | packets.UnsubackPacket):
