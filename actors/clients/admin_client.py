@@ -25,6 +25,7 @@ from actors.storage.database import StoreError
 from actors.storage.lease import ClusterEnded, find_coordinator
 from cluster.admin import Admin, Question
 from cluster.config import STOP_SWAP_STOPS, Config, LaneSettings
+from cluster.config.portable import portable
 from cluster.errors import KittiwakeError
 from cluster.helpers.timeouts import time_limit
 from cluster.messages import COORDINATOR_PEER, OPERATOR, Answer, Status
@@ -111,7 +112,7 @@ def run_file_of(config: Config) -> RunFile:
         if is_process(cached):  # it was started before the configuration had a store
             return cached
         if not cached.pid and cached.name == config.name:
-            settings = msgspec.to_builtins(config)
+            settings = portable(config)
             if (cached.settings or {}).get("store") == settings["store"]:
                 return msgspec.structs.replace(cached, settings=settings)
     return locate(config)

@@ -14,7 +14,6 @@ import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 
-import msgspec
 from msgspec.structs import replace
 
 from actors.clients.admin_client import admin_of
@@ -34,6 +33,7 @@ from actors.supervision.lock_succession import TAKE_S, CoordinatorLock
 from cluster.client.address import join_url, parse_address
 from cluster.config import Config
 from cluster.config.changes import with_changes
+from cluster.config.portable import portable
 from cluster.coordinator.machine import Coordinator
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.index import warm
@@ -126,7 +126,7 @@ class SingleProcessBroker:
             service_files=lambda config: self.service_files(config),
         )
         stack.push_async_callback(self._stop)
-        run = RunFile(config.name, os.getpid(), *address, self._secret.hex(), [], settings=msgspec.to_builtins(config))
+        run = RunFile(config.name, os.getpid(), *address, self._secret.hex(), [], settings=portable(config))
         self.admin = admin_of(run)
         await users.begin(self.admin, USERS_S)
         while not self._is_serving():

@@ -45,7 +45,8 @@ from actors.storage.stored_users import check_stored_users
 from actors.web.console.key import new_key
 from autoscaler.policy import ScalingPolicy
 from cluster.config import Config
-from cluster.config.changes import PAYLOAD_KEYS, POLICY, changed_document, is_live
+from cluster.config.changes import PAYLOAD_KEYS, POLICY, is_live, with_changes
+from cluster.config.portable import portable
 from cluster.coordinator.start_gate import SINKS
 from cluster.errors import KittiwakeError
 from cluster.readings.devices import with_devices
@@ -255,18 +256,18 @@ async def _reloaded_settings(config: Config, run: RunFile) -> dict[str, Any]:
     with contextlib.suppress(KittiwakeError, msgspec.ValidationError):
         sinks = await asyncio.to_thread(reloaded_sinks, config)
         changes = (await open_admin(config).configuration(with_changes=True))["changes"]
-        settings = changed_document(msgspec.convert(settings, Config), changes)
+        settings = portable(with_changes(msgspec.convert(settings, Config), changes))
         settings[POLICY] = changes.get(POLICY)
-        settings |= {} if sinks is None else {"sinks": msgspec.to_builtins(sinks)}
+        settings |= {} if sinks is None else {"sinks": portable(sinks)}
     return settings
 
 
 def _change_warnings(run: RunFile, config: Config, policy: ScalingPolicy | None, settings: dict[str, Any]) -> list[str]:
     """Return a warning if the running cluster has other `settings` or another scaling policy."""
     running = settings.pop(POLICY, None) or run.policy
-    keys = list(changed_keys(settings, msgspec.to_builtins(config)))
+    keys = list(changed_keys(settings, portable(config)))
     if running is not None and policy is not None:
-        keys += changed_keys(running, msgspec.json.decode(msgspec.json.encode(policy)), "the policy's ")
+        keys += changed_keys(running, msgspec.json.decode(msgspec.json.encode(portable(policy))), "the policy's ")
     if not keys:
         return []
     advice = "; `kittiwake scale` changes layer sizes at once" if any(key.startswith("layers.") for key in keys) else ""

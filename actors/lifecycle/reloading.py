@@ -40,6 +40,7 @@ from cluster.config.changes import (
     with_changes,
     with_current_defaults,
 )
+from cluster.config.portable import portable
 from cluster.config.sections import RebalancingSettings
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import stamp_of
@@ -110,7 +111,7 @@ def describe_file(path: str | None) -> ConfigFile:
 
 
 def _file_fingerprints(config: Config, path: str | None) -> dict[str, str]:
-    document = msgspec.to_builtins(config) | msgspec.to_builtins(load_edge_settings(path))
+    document = portable(config) | portable(load_edge_settings(path))
     if config.autoscaler is not None:
         with contextlib.suppress(ConfigError):  # reported when the policy is loaded
             document[POLICY] = repr(read_yaml(config.autoscaler))
@@ -136,7 +137,7 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
 
         former = running if cluster.is_detached else fingerprints(run.settings or {})
         started = None if run.policy is None else msgspec.convert(run.policy, ScalingPolicy)  # it set the first sizes
-        written = fingerprints(msgspec.to_builtins(with_policy(config, started)[0]))
+        written = fingerprints(portable(with_policy(config, started)[0]))
         if cluster.is_detached:  # each machine has its own
             written["data_directory"] = former["data_directory"]
     is_before_0_23 = run.settings is not None and "hide_empty" not in run.settings
@@ -149,8 +150,8 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
             config = replace(config, mqtt=replace(config.mqtt, devices=replace(devices, second_key="")))
     if (sinks := reloaded_sinks(cluster)) is not None:
         running = {key: value for key, value in running.items() if not key.startswith("sinks.")}
-        running |= fingerprints({"sinks": msgspec.to_builtins(sinks)})
-    wanted = fingerprints(msgspec.to_builtins(config))
+        running |= fingerprints({"sinks": portable(sinks)})
+    wanted = fingerprints(portable(config))
     is_before_0_24 = run.settings is not None and "follows" not in run.settings.get("processes", ())
     pace = (run.settings or {}).get("rebalancing", {}).get("clients_per_s")
     is_only_new_default = {  # whether a key differs only because an earlier release runs the cluster
@@ -188,7 +189,7 @@ def _with_policy(plan: Plan, running: dict[str, Any] | None) -> Plan:
         return plan
     from autoscaler.policy_file import load_policy
 
-    policy = msgspec.json.decode(msgspec.json.encode(load_policy(plan.config.autoscaler)))
+    policy = msgspec.json.decode(msgspec.json.encode(portable(load_policy(plan.config.autoscaler))))
     restart = [key for key in plan.restart if key not in (POLICY, "autoscaler")]
     if policy["metrics_interval_s"] != running["metrics_interval_s"]:  # every slice reports at that interval
         return plan._replace(restart=[*restart, POLICY])
@@ -223,7 +224,9 @@ async def reload_file(cluster: Config, path: str) -> Outcome:
     for warning in warnings:
         logging.getLogger("kittiwake").warning("%s", warning)
     admin = admin_of(await asyncio.to_thread(run_file_of, cluster), config=cluster)
-    values = values_by_key(msgspec.to_builtins(plan.config)) | {POLICY: plan.policy}
+    # A later setting that returns to its default is only in the full document.
+    values = values_by_key(msgspec.to_builtins(plan.config)) | values_by_key(portable(plan.config))
+    values[POLICY] = plan.policy
     generations_before = await _generations(admin, plan)
     # The sinks have their own file, which keeps their secrets out of the coordinator's state.
     state = await admin.configuration({key: values.get(key) for key in plan.live if not key.startswith("sinks.")})

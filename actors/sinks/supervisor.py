@@ -28,6 +28,7 @@ from actors.storage.shared_store import open_store, read_document
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.config.changes import with_changes
+from cluster.config.portable import portable
 from cluster.config.sinks import SESSION_PREFIX, Sink
 from cluster.coordinator.start_gate import HOLD_MS
 from cluster.errors import KittiwakeError
@@ -62,11 +63,12 @@ def request_reload(config: Config, sinks: dict[str, Sink]) -> str:
     """Give a running cluster new sinks, and return the revision that they will report. Raises KittiwakeError."""
     run = locate(config) if config.is_detached else read_run_file(config)
     reloaded = ReloadedSinks(_run_id(run), secrets.token_hex(4), sinks)
+    content = msgspec.json.encode(msgspec.to_builtins(reloaded) | {"sinks": portable(sinks)})
     if config.is_detached:
         with open_store(config) as store:
-            store.documents.put(RELOADED, msgspec.json.encode(reloaded))
+            store.documents.put(RELOADED, content)
     else:
-        replace_file(config.directory / RELOADED, msgspec.json.encode(reloaded), durable=False)
+        replace_file(config.directory / RELOADED, content, durable=False)
     return reloaded.revision
 
 

@@ -30,6 +30,7 @@ from actors.storage.lease import read_lease, run_id
 from actors.storage.shared_store import SharedStore, open_store
 from actors.supervision.succession import STOP
 from cluster.config import Config
+from cluster.config.portable import portable
 from cluster.errors import KittiwakeError
 
 RUN, LAUNCH = "run", "launch"
@@ -101,7 +102,7 @@ def locate(config: Config) -> RunFile:
             raise NotRunning(f"no cluster {config.name!r} runs on {store.postgres.name} (`kittiwake up` starts one)")
         lease = read_lease(store.postgres)
     # Paths of certificates and passwords must be this machine's, so the cache holds the local settings.
-    run = msgspec.structs.replace(run, host=lease.host, port=lease.port, settings=msgspec.to_builtins(config))
+    run = msgspec.structs.replace(run, host=lease.host, port=lease.port, settings=portable(config))
     with contextlib.suppress(OSError):
         write_run_file(config, run)
     return run

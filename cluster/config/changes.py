@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from cluster.config.documents import path_of
+from cluster.config.portable import has_default
 from cluster.config.sections import Config
 
 LIVE_LIMITS = {
@@ -56,6 +57,8 @@ def values_by_key(document: Mapping[str, Any]) -> dict[str, Any]:
         if key == "mqtt.listeners":
             for index, listener in enumerate(value):
                 yield from flatten(f"{key}[{index}]", listener, 1)
+        elif depth and value == {} and key not in ("conditions", "sinks"):  # an optional section with only defaults
+            yield key, value
         # A section is split one level deep. A client port's `tls` is split too, because its files can be reloaded.
         elif isinstance(value, dict) and (depth or _CERTIFICATE.fullmatch(f"{key}.key")):
             for name, inner in value.items():
@@ -93,8 +96,7 @@ def default_keys(settings: msgspec.Struct, prefix: str = "") -> Iterator[str]:
     for field in msgspec.structs.fields(settings):
         key, value = prefix + field.encode_name, getattr(settings, field.name)
         # A listener's port counts as chosen, so that a new listener is a change even if it has only defaults.
-        is_default = value == (field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory())
-        if is_default and not key.endswith("].port"):
+        if has_default(settings, field) and not key.endswith("].port"):
             yield key
         if isinstance(value, msgspec.Struct):
             yield from default_keys(value, f"{key}.")
@@ -105,7 +107,7 @@ def default_keys(settings: msgspec.Struct, prefix: str = "") -> Iterator[str]:
 def differing(old: Fingerprints, new: Fingerprints, defaults: Collection[str] = ()) -> list[str]:
     """Return the keys that were changed, added or removed.
 
-    A key in `defaults` is no change if `old` lacks it, as a cluster of an earlier release lacks the later settings.
+    A key in `defaults` is no change if `old` lacks it, as a cluster before 0.25 lacks the later settings.
     """
     return [key for key in {**old, **new} if old.get(key) != new.get(key) and (key in old or key not in defaults)]
 

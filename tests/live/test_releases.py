@@ -20,7 +20,7 @@ from cluster.errors import KittiwakeError
 from tests.support import manual, processes, terminal
 from tests.support.outside import needs_programs
 from tests.support.processes import Up, printed
-from tests.support.releases import RELEASED, RELEASES, RUN_SCRIPT, check_out
+from tests.support.releases import NEWEST, RELEASED, RELEASES, RUN_SCRIPT, check_out
 from tests.support.selection import slow
 
 pytestmark = pytest.mark.live
@@ -158,6 +158,38 @@ def test_an_installation_is_upgraded_by_the_manual_and_taken_back(place, tmp_pat
         up.stop(signal.SIGTERM)
         assert serve(new, 4) == [3, [1, 3, 4], [1, 2, 3, 4]]
         assert numbers == sorted(set(numbers))
+    finally:
+        up.kill_everything()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("running", "asking"), [("8fa761ec", ""), (NEWEST, ""), ("", NEWEST)])
+def test_commands_compare_and_reload_the_cluster_of_another_release(running, asking, tmp_path, monkeypatch):
+    """The empty name stands for this checkout."""
+    cluster, command = (
+        str(install(one.partition("-")[0], tmp_path / "old") / "bin/kittiwake") if one else processes.COMMAND[0]
+        for one in (running, asking)
+    )
+    (tmp_path / "devices.csv").write_text("id,lat,lon\n1,2,3\n")
+    up = Up(
+        tmp_path,
+        client_port={"port": free_ports(1)},
+        mqtt={"port": 0, "devices": {"file": str(tmp_path / "devices.csv")}, "payloads": [{"topic": "a/{id}"}]},
+        sinks={"hook": {"filter": "exists never", "webhook": {"url": f"http://127.0.0.1:{free_ports(1)}"}}},
+        autoscaler=str(manual.ROOT / "configs/workers.yaml"),
+    )
+    monkeypatch.setattr(processes, "COMMAND", [cluster])
+
+    def reloaded():
+        return printed(["bash", "-c", '"$0" reload --config "$1" 2>&1', command, str(up.config_path)])
+
+    try:
+        up.start()
+        assert reloaded().rstrip().endswith("no changes")
+        text = up.config_path.read_text()
+        up.config_path.write_text(text.replace("a/{id}", "b/{id}").replace("exists never", "exists seldom"))
+        assert reloaded().rstrip().endswith("applied mqtt.payloads, sinks.hook")
+        assert reloaded().rstrip().endswith("no changes")
     finally:
         up.kill_everything()
 
