@@ -199,7 +199,8 @@ class Subscriber(Connected):
             self.account.excuse(connection.excuse, self.site.now - IN_FLIGHT_S)
 
     def _login_failed(self, connection, excuse):
-        if excuse == "crashed" and self.is_persistent and not self._request.qos:  # in flight behind the CONNACK
+        # QoS 0 messages were in flight behind the CONNACK, on a lane from the session's home to the socket.
+        if excuse in ("crashed", "forwarded") and self.is_persistent and not self._request.qos:
             self.account.excuse(excuse, connection.began - IN_FLIGHT_S)
 
     def receive(self, connection, packet):
