@@ -35,8 +35,7 @@ from actors.commands.user_import import PASSWORD_CHARACTERS, UserImport, made_id
 from actors.commands.user_list import show_users
 from actors.commands.user_table import read_user_table
 from actors.startup.run_files import running
-from actors.storage.listed_users import ListedUsers
-from actors.storage.stored_users import users_in_force, users_reader
+from actors.storage.stored_users import listed_by, users_in_force, users_reader
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.quantities import plural
@@ -193,7 +192,7 @@ def add(
             known_roles = ", ".join(roles) or "none; this is one: operator: {publish: all, receive: all}"
             raise CommandFailure(f"{wrong} {'A new file' if is_new else source} has {known_roles}")
 
-    if config.store.url is None and name in missing_in(ListedUsers(config).read()):
+    if name in missing_in(listed_by(config, reader)):
         click.echo(f"warning: the data of the missing user {name} are deleted, because this is a new user", err=True)
     # A mistake is reported before the user is asked to confirm or to type a password.
     check(before, path)

@@ -19,7 +19,7 @@ from actors.commands.failures import CommandFailure
 from actors.startup.run_files import running
 from actors.startup.run_record import DEAD_S, has_coordinator, read_record
 from actors.storage.lease import read_lease
-from actors.storage.listed_users import ListedUsers
+from actors.storage.listed_users import ListedUsers, in_force
 from actors.storage.shared_store import open_store
 from actors.storage.stored_users import (
     SOURCE,
@@ -36,7 +36,7 @@ from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.quantities import plural
 from cluster.users.document import UsersDocument, encode, users_from
 from cluster.users.editing import NEW_FILE
-from cluster.users.missing import follow, missing_warning
+from cluster.users.missing import follow, record
 from cluster.users.named_files import NamedFiles
 from cluster.users.names import INTERNAL_USER
 from cluster.users.permission import attribute_warnings, role_warnings
@@ -123,13 +123,11 @@ async def change_stored(
         if before.revision and not listed:  # an earlier release, or a start, has stored them
             with contextlib.suppress(ConfigError):
                 listed = follow({}, before.parse()[0], now_ms)[0]
-        listed = {name: one for name, one in listed.items() if name != removed}
         after = replace(after, listed=before.listed)
         if after == before and removed is None:
             return before
-        after = replace(after, listed=follow(listed, document, now_ms)[0])
-        warnings[:] = missing_warning(listed, after.listed)
-        return after
+        listed, _, warnings[:] = record(listed, document, now_ms, removed)
+        return replace(after, listed=listed)
 
     admin = admin_for(config)
     with open_store(config) as store:
@@ -147,7 +145,7 @@ async def change_stored(
             store.documents.put(WEB_SECRET, secret.encode())
     document, damage = stored.parse()
     _warn([*damage, *warnings], document)
-    document = stored.in_force(document)
+    document = in_force(stored.listed, document)
     if admin is None:
         elsewhere = ", or within seconds if it runs on another machine" * is_elsewhere
         click.echo(f"written to the store; it takes effect when the cluster starts{elsewhere}", err=True)
@@ -167,17 +165,16 @@ async def _change_file(config: Config, edit: Edit, secret: str | None, removed: 
         reader = UsersReader(path)
         after = edit(or_template(reader.text()), str(path))
         document = await asyncio.to_thread(reader.read, after)
-        in_force, warnings = ListedUsers(config).update(document, removed)  # first, for those who watch the file
+        users, warnings = ListedUsers(config).update(document, removed)  # first, for those who watch the file
         write_users(path, after)
         reader.save()
         _warn([*reader.damage, *warnings], document)
-        document = in_force
         _show(secret)
         if admin is None:
             click.echo(f"written to {path}; it takes effect when the cluster starts", err=True)
             return
         try:
-            state = await admin.users(encode(document), failed="\n".join(reader.damage))
+            state = await admin.users(encode(users), failed="\n".join(reader.damage))
         except KittiwakeError as error:
             later = "`kittiwake up` will apply it as soon as it can"
             raise CommandFailure(f"not in force yet: {error}; {later}") from error
@@ -215,8 +212,8 @@ def admin_for(config: Config) -> Admin | None:
     """Return an admin client for the cluster, or None if it is not running."""
     if config.is_detached:
         with open_store(config) as store:
-            record = read_record(store)
-        return None if record is None else open_admin(config)
+            is_running = read_record(store) is not None
+        return open_admin(config) if is_running else None
     clusters = running()
     one = running_in(config.directory, clusters)
     if one is None and config.store.url is not None:  # the store and the name identify it, whatever the directory

@@ -24,6 +24,7 @@ from actors.sinks.supervisor import RELOADED, supervise_sinks
 from actors.startup.ray_facts import RayFacts, kill_actors, kill_self
 from actors.startup.run_files import RunFile, write_run_file
 from actors.startup.run_record import RUN, delete_record, is_stop_requested, wait_for_successor
+from actors.storage.listed_users import in_force
 from actors.storage.shared_store import SharedStore, open_store
 from actors.storage.stored_users import SOURCE, USERS, decode_users
 from actors.storage.users_file import users_warnings
@@ -141,7 +142,7 @@ class ClusterServices:
         try:
             if stored.revision:
                 document, damage = await self._in_thread(stored.parse)
-                encoded = encode(stored.in_force(document))
+                encoded = encode(in_force(stored.listed, document))
                 for warning in users_warnings(document, self._config):
                     log.warning("%s: %s", SOURCE, warning)
         except ConfigError as error:

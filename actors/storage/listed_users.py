@@ -11,11 +11,16 @@ import msgspec
 from cluster.config import Config
 from cluster.helpers.files import replace_file
 from cluster.users.document import UsersDocument
-from cluster.users.missing import Listed, Memory, follow, missing_warning, next_end_ms
+from cluster.users.missing import Listed, Memory, follow, next_end_ms, record
 
 LISTED_FILE = "users.listed"
 
 log = logging.getLogger("kittiwake")
+
+
+def in_force(listed: Memory, document: UsersDocument) -> UsersDocument:
+    """Return the users of `document`, and those who have been missing from it for less than a day."""
+    return follow(listed, document, time.time_ns() // 1_000_000)[1]
 
 
 class ListedUsers:
@@ -38,9 +43,8 @@ class ListedUsers:
     def update(self, document: UsersDocument, removed: str | None = None) -> tuple[UsersDocument, list[str]]:
         """Record a version of the users file, whose lock the caller holds. Return the users in force, and warnings."""
         saved = self.read()
-        before = {name: one for name, one in saved.items() if name != removed}
         now_ms = time.time_ns() // 1_000_000
-        after, in_force = follow(before, document, now_ms)
+        after, users, warnings = record(saved, document, now_ms, removed)
         self._end_ms = next_end_ms(after, now_ms)
         if (after != saved or self._unsaved) and self._path.parent.exists():  # otherwise no user has any data
             try:
@@ -49,4 +53,4 @@ class ListedUsers:
             except OSError as error:
                 log.warning("%s: %s; until it can be written, only this process knows it", self._path, error.strerror)
                 self._unsaved = after
-        return in_force, missing_warning(before, after)
+        return users, warnings

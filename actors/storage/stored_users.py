@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 import hashlib
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -16,13 +15,13 @@ import msgspec
 
 from actors.process.logs import account
 from actors.storage.database import StoreError
-from actors.storage.listed_users import ListedUsers
+from actors.storage.listed_users import ListedUsers, in_force
 from actors.storage.shared_store import SharedStore, open_store, read_document
 from actors.storage.users_file import UsersReader, check_may_be_open
 from cluster.config import Config
 from cluster.errors import ConfigError
 from cluster.users.document import UsersDocument, users_from
-from cluster.users.missing import Listed, follow
+from cluster.users.missing import Listed, Memory
 from cluster.users.named_files import NamedFiles
 
 USERS = "users"
@@ -48,10 +47,6 @@ class StoredUsers(msgspec.Struct, frozen=True):
         """Return the users, and a message for each referenced file that the store lacks. Raises ConfigError."""
         named = NamedFiles(dict(self.files), is_strict=False, reads_files=False)
         return users_from(self.text.encode(), SOURCE, Path(), named), named.damage
-
-    def in_force(self, document: UsersDocument) -> UsersDocument:
-        """Return the result of `parse` with the users who have been missing for less than a day."""
-        return follow(self.listed, document, time.time_ns() // 1_000_000)[1]
 
     def with_file(self, path: Path, text: str) -> tuple[StoredUsers, list[str]]:
         """Return these users replaced by `text`, which was read from `path`, and the warnings about referenced files.
@@ -178,7 +173,9 @@ class StoredUsersReader:
         return self._fetch() != self._content
 
     def text(self) -> str:
-        return decode_users(self._fetch()).text
+        stored = decode_users(self._fetch())
+        self.listed = stored.listed
+        return stored.text
 
     def read(self) -> UsersDocument:
         self._content = self._fetch()
@@ -192,8 +189,12 @@ class StoredUsersReader:
 def users_in_force(config: Config, reader: UsersReader | StoredUsersReader) -> UsersDocument:
     """Read the users as the cluster has them, which includes those who have been missing for less than a day."""
     document = reader.read()
-    listed = reader.listed if isinstance(reader, StoredUsersReader) else ListedUsers(config).read()
-    return follow(listed, document, time.time_ns() // 1_000_000)[1]
+    return in_force(listed_by(config, reader), document)
+
+
+def listed_by(config: Config, reader: UsersReader | StoredUsersReader) -> Memory:
+    """Return whom the users file has listed, up to the version that `reader` has read last."""
+    return reader.listed if isinstance(reader, StoredUsersReader) else ListedUsers(config).read()
 
 
 def users_reader(

@@ -64,6 +64,15 @@ def follow(memory: Memory, document: UsersDocument, now_ms: int) -> tuple[dict[s
     return after, replace(document, users=users)
 
 
+def record(
+    memory: Memory, document: UsersDocument, now_ms: int, removed: str | None
+) -> tuple[dict[str, Listed], UsersDocument, list[str]]:
+    """Forget the user `removed`, and return the results of `follow` with the warnings about missing users."""
+    before = {name: one for name, one in memory.items() if name != removed}
+    after, in_force = follow(before, document, now_ms)
+    return after, in_force, _warnings(before, after)
+
+
 def missing_in(memory: Memory) -> list[str]:
     return [name for name, one in memory.items() if one.missing_ms is not None]
 
@@ -74,7 +83,7 @@ def next_end_ms(memory: Memory, now_ms: int) -> float:
     return min((one for one in ends_ms if one > now_ms), default=float("inf"))
 
 
-def missing_warning(before: Memory, after: Memory) -> list[str]:
+def _warnings(before: Memory, after: Memory) -> list[str]:
     """Return a warning if users have gone missing, and one if the day of others has ended."""
     were, are = missing_in(before), missing_in(after)
     news = {

@@ -11,12 +11,14 @@ import pytest
 
 from cluster.errors import ConfigError
 from cluster.users.document import users_from
-from cluster.users.tokens import TokenError
+from cluster.users.tokens import TokenError, TokenHolder
 from tests.support.users.tokens import CLAIMS, NOW_S, judge, keys, public, token, unsigned
 
 
-def test_a_token_carries_user_role_and_expiry() -> None:
-    assert judge().validate(token(), NOW_S * 1000)[:3] == ("ana", ("district",), (NOW_S + 600) * 1000)
+def test_a_token_carries_user_role_expiry_and_key() -> None:
+    (key,) = judge().digests
+    validator = judge(keys(public("ES2", "ES256"), public("ES", "ES256", kid="one")))
+    assert validator.validate(token(), NOW_S * 1000) == TokenHolder("ana", ("district",), (NOW_S + 600) * 1000, key)
 
 
 @pytest.mark.parametrize(("name", "algorithm"), [("RS", "RS256"), ("RS", "PS384"), ("ES", "ES256"), ("Ed", "EdDSA")])
