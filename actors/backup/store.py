@@ -14,12 +14,15 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from actors.backup.archive import BackupError
 from actors.backup.references import rewritten
 from actors.storage.checksums import Table, put_unsealed
 from actors.storage.commit_records import delete_records
 from actors.storage.database import DurableConnection
 from actors.storage.dead_letter_files import DeadLetters, dead_letters_path
+from actors.storage.listed_users import LISTED_FILE
 from actors.storage.postgres import Postgres
 from actors.storage.postgres_connection import PrimaryConnection
 from actors.storage.postgres_coordinator import STATE_DOCUMENT
@@ -103,7 +106,7 @@ def _session_file(folder: Path, slot: int) -> Iterator[sqlite3.Connection]:
 
 
 def _export_users(content: bytes | None, folder: Path) -> None:
-    """Write the users file, and the files that it names, whose contents are in the store."""
+    """Write the users file, the files that it names, and the record of whom it has listed."""
     stored = decode_users(content)
     if not stored.revision:
         return
@@ -115,5 +118,7 @@ def _export_users(content: bytes | None, folder: Path) -> None:
     for name, text in named.values():
         if text:
             (folder / name).write_text(text, encoding="utf-8")
+    if stored.listed:
+        (folder / LISTED_FILE).write_bytes(msgspec.msgpack.encode(stored.listed))
     path = folder / USERS_FILE
     path.write_bytes(rewritten(stored.text.encode(), path, lambda keys, old: named.get(keys, (old,))[0]))

@@ -16,6 +16,7 @@ from actors.backup.restoring import restore_backup
 from actors.edge.broker import single_process_broker
 from actors.storage import users_file
 from actors.storage.session_stores import read_dead_letters
+from actors.storage.stored_users import users_in_force, users_reader
 from cluster.client import connect
 from cluster.config import load_config
 from cluster.connection_point.journal import DeadLetter, SaveSession
@@ -69,6 +70,20 @@ def test_all_slots_are_exported_as_of_one_instant_and_no_writer_is_fenced(file, 
     assert new.store.url is None
     assert [read_dead_letters(new), saved(new, 0), saved(new, 2)] == before
     assert [one.state for one in saved(new, 4).sessions] == [b"only in the log"]
+
+
+@pytest.mark.full
+def test_a_missing_user_keeps_its_day_in_a_restored_cluster(file):
+    def user(*words):
+        return kittiwake("user", *words, "--config", str(file)).stdout
+
+    for name in ("boss", "bolt"):
+        user("add", name, "--role", "operator")
+    file.with_name("edited.yaml").write_text(user("export").replace("bolt:", "blot:"))
+    user("apply", str(file.with_name("edited.yaml")))
+    before, after = (users_in_force(one, users_reader(one)).users for one in (load_config(file), restored(file)))
+    assert "bolt" in before
+    assert after == before
 
 
 @pytest.mark.full
