@@ -27,6 +27,7 @@ from actors.storage.stored_users import (
     StoredUsers,
     adopt_local_users,
     change_users,
+    listed_by,
     users_reader,
 )
 from actors.storage.users_file import UsersReader, locked, write_users
@@ -49,14 +50,14 @@ Edit = Callable[[str, str], str]
 """A function from the users file's text and name to its new text. Raises KittiwakeError to cancel the change."""
 
 
-def users_of(config: Config) -> UsersDocument:
+def users_of(config: Config, *, with_missing: bool = False) -> UsersDocument:
     """Read the cluster's users and print their warnings. Raises KittiwakeError if there are none."""
     reader = users_reader(config)
     if not reader.exists:
         raise KittiwakeError(f"there are no users; `kittiwake user add NAME --role ROLE` makes {reader.name}")
     document = reader.read()
     _warn(reader.damage, document)
-    return document
+    return in_force(listed_by(config, reader), document) if with_missing else document
 
 
 def parse_users(text: str, source: str) -> UsersDocument:

@@ -14,8 +14,9 @@ from actors.monitoring.text_table import table
 from actors.storage.stored_users import users_reader
 from cluster.config import Config
 from cluster.errors import KittiwakeError
-from cluster.users.document import User
+from cluster.users.document import GUESTS, User
 from cluster.users.editing import flow_yaml
+from cluster.users.missing import ALL_GUESTS, kept_until
 from cluster.users.names import INTERNAL_USER
 from cluster.users.secrets import parse_secret
 from cluster.users.usage import Usage
@@ -38,8 +39,10 @@ METHODS = {
 
 
 def show_users(config: Config, *, as_json: bool) -> None:
-    """Print a row for each user in the users file, and for each token or directory user with a session."""
-    users = users_of(config).users
+    """Print a row for each listed or missing user, and for each token or directory user with a session."""
+    users = {
+        ALL_GUESTS if name == GUESTS else name: one for name, one in users_of(config, with_missing=True).users.items()
+    }
     usage = run(lambda _: _measured(config))
     rows: list[tuple[str, ...]] = [("NAME", "ROLE", "LOGS IN BY", *(() if usage is None else USAGE_COLUMNS))]
     documents: list[dict[str, object]] = []
@@ -50,13 +53,15 @@ def show_users(config: Config, *, as_json: bool) -> None:
         documents.append({"name": name, "role": user.role if user else None, "disabled": bool(user and user.disabled)})
         documents[-1]["logins"] = _logins(user) if user else [{"method": unlisted}]
         documents[-1]["listeners"] = user.listeners if user else ()
-        if user is not None and user.attributes:
+        if until := kept_until(user):
+            documents[-1]["kept_until"] = until
+        elif user is not None and user.attributes:
             documents[-1]["attributes"] = user.attributes
         if usage is not None:
             used = usage.get(name, Usage())
             rows[-1] += _cells(used)
             documents[-1] |= msgspec.to_builtins(used, order="deterministic")
-    if any(user.attributes for user in users.values()):
+    if any("attributes" in entry for entry in documents):
         cells = (flow_yaml(entry["attributes"])[1:-1] if "attributes" in entry else "" for entry in documents)
         rows = [(*row, cell) for row, cell in zip(rows, ["ATTRIBUTES", *cells], strict=True)]
     if not as_json:
@@ -105,10 +110,12 @@ def _logins(user: User) -> list[dict[str, str]]:
         logins.append({"method": "anonymous"})
     if user.certificate:
         logins.append({"method": "certificate", "name": user.certificate})
-    return logins or [{"method": "token"}]
+    return logins or ([{"method": "token"}] if user.role else [])
 
 
 def _logs_in_by(user: User) -> str:
+    if not user.role:
+        return f"nothing (missing; data kept until {until})" if (until := kept_until(user)) else "nothing (banned)"
     methods = (
         METHODS[login["method"]].format_map(login) + (f" until {login['until']}" if "until" in login else "")
         for login in _logins(user)

@@ -157,7 +157,8 @@ class UsersFile:
             return  # there are no users
         state = await admin.users()
         is_in_sync = state["version"] == self._version and state["failed"] == self._error
-        if not is_in_sync or self._must_resend or self._reader.has_changed or self._listed.is_due:
+        is_due = self._listed.is_due and not self._is_file_invalid  # an invalid file may still list the missing user
+        if not is_in_sync or self._must_resend or self._reader.has_changed or is_due:
             await self._send(admin)
 
     async def _send(self, admin: Admin) -> None:

@@ -19,7 +19,8 @@ from cluster.coordinator.target import PLURALS
 from cluster.helpers.quantities import plural
 from cluster.messages import Definition, Log, Users
 from cluster.messages.operators import ClientsEnded, EndClients
-from cluster.users.document import User, UsersDocument, decode
+from cluster.users.document import BAN, GUESTS, User, UsersDocument, decode
+from cluster.users.missing import kept_until, named
 
 CLUSTER: Final = "the cluster"
 CHANGES_PER_LINE: Final = 50
@@ -107,17 +108,34 @@ def _users_changes(before: UsersDocument, after: UsersDocument) -> Iterator[str]
     def logins(document: UsersDocument) -> dict[str, Struct]:
         return {key: one for key in ("tokens", "hook", "certificates") if (one := getattr(document, key)) is not None}
 
+    def with_role(document: UsersDocument) -> dict[str, User]:
+        return {name: one for name, one in document.users.items() if one.role and not kept_until(after.users.get(name))}
+
     yield from _entry_changes("role", before.roles, after.roles)
-    yield from _entry_changes("user", before.users, after.users)
+    yield from _lockout_changes(before, after)
+    yield from _entry_changes("user", with_role(before), with_role(after))
     yield from _entry_changes("section", logins(before), logins(after))
+
+
+def _lockout_changes(before: UsersDocument, after: UsersDocument) -> Iterator[str]:
+    """Describe the changes of the entries without a role, which stand for bans and missing users."""
+    for name, old in before.users.items():
+        if old.role or kept_until(new := after.users.get(name)) or new == old:
+            continue
+        if old == BAN:
+            yield f"lifted the ban of {name!r}"
+        elif not (after.has_guests if name == GUESTS else new and new.role):  # otherwise it is back
+            yield f"removed {named([name])} (missing until now)"
+    for name, user in after.users.items():
+        if not user.role and user != before.users.get(name):
+            until = kept_until(user)
+            yield f"locked out {named([name])} (missing; data kept until {until})" if until else f"banned {name!r}"
 
 
 def _entry_changes(kind: str, before: Mapping[str, Struct], after: Mapping[str, Struct]) -> Iterator[str]:
     yield from (f"removed the {kind} {name!r}" for name in before if name not in after)
     for name, new in after.items():
-        if (old := before.get(name)) != new and isinstance(new, User) and not new.role:
-            yield f"locked out the user {name!r} (banned, or missing from the file)"
-        elif old is None:
+        if (old := before.get(name)) is None:
             details = f" ({_key(new, 'role')}{', disabled' * new.disabled})" if isinstance(new, User) else ""
             yield f"added the {kind} {name!r}{details}"
         elif old != new:

@@ -529,6 +529,8 @@ class Coordinator:
         """Return the cluster's status as a JSON document with one row per broker process."""
         document = self._status.document(self.process, self.metrics_address)
         document["users"] = self._users.state()
+        if missing := self._users.missing():
+            document["missing_users"] = missing
         document["drains"] = self.drains.all_progress()
         if sinks := self.sinks.answer()["sinks"]:
             document["sinks"] = sinks
@@ -544,7 +546,7 @@ class Coordinator:
             document["environment"] = self.environment
         document["health"] = msgspec.to_builtins(self.health.faults(document))
         of_conditions = self.health.paused_conditions(of_tenants=True) + self.health.costly_conditions()
-        warnings = [*warnings_in(document), *of_conditions, *self._unread.warnings()]
+        warnings = [*warnings_in(document), *of_conditions, *self._unread.warnings(), *self._users.missing_warnings()]
         document["warnings"] = msgspec.to_builtins(warnings + self.health.flow_warnings())
         return document
 

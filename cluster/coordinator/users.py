@@ -9,6 +9,7 @@ older than the users file.
 
 from __future__ import annotations
 
+import contextlib
 from typing import Any
 
 import msgspec
@@ -20,7 +21,10 @@ from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
 from cluster.coordinator.target import TargetError
+from cluster.health.verdict import Fault
 from cluster.messages import CONNECTION_POINT, PasswordsVerified, Peer, Send, Users, UsersInForce
+from cluster.users.document import decode
+from cluster.users.missing import missing_users, named
 
 
 class UsersRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -45,6 +49,8 @@ class UserDistribution:
         self._revision = 0
         self._warnings: list[str] = []
         """What the latest change of the users has done to conditions and mutes."""
+        self._missing: tuple[Users | None, dict[str, str]] = None, {}
+        """A version of the user list, and the result of `missing` for it."""
 
     def answer(self, arguments: bytes) -> dict[str, Any]:
         """Serve the `users` operator request.
@@ -89,6 +95,24 @@ class UserDistribution:
             "waiting": waiting,
             "failed": shared.users_failed,
         }
+
+    def missing(self) -> dict[str, str]:
+        """Return when the data of each user who is missing from the users file are deleted."""
+        if (users := self._shared.stored.users) is not self._missing[0]:
+            self._missing = users, {}
+            with contextlib.suppress(msgspec.DecodeError):  # no users, or a list that another release has written
+                self._missing = users, missing_users(decode(users.document if users else b""))
+        return self._missing[1]
+
+    def missing_warnings(self) -> list[Fault]:
+        if not (missing := self.missing()):
+            return []
+        names, first = named(sorted(missing, key=missing.__getitem__)), min(missing.values())
+        text = (
+            f"missing from the users file: {names}; queues and conditions are kept until {first}"
+        )
+        advice = "restore the entries, or delete the data now with `kittiwake user remove`"
+        return [Fault("broker", "users", "problem", text, advice)]
 
     def in_force(self, peer: Peer, message: UsersInForce) -> None:
         """Record that a connection point has applied a version of the user list."""

@@ -135,6 +135,8 @@ class ClusterStatus(TypedDict):
     machines: list[MachineStatus]
     coordinator: NotRequired[Document]
     users: NotRequired[Document]
+    missing_users: NotRequired[dict[str, str]]
+    """When the data of each user who is missing from the users file are deleted, in ISO 8601."""
     drains: NotRequired[list[Document]]
     sinks: NotRequired[dict[str, Document]]
     groups: NotRequired[list[GroupStatus]]

@@ -9,7 +9,8 @@ The reader of the file remembers whom it has listed. From that and the file, `fo
     back without an id, and with other logins   with an id that is made up  are deleted, as for any new id
     missing for longer, or forgotten            absent                      are deleted
 
-`kittiwake user remove` makes the reader forget a user.
+`kittiwake user remove` makes the reader forget a user. The entry in force of a missing user has the end of its day in
+an attribute, and not in a field of its own, because a running cluster of an earlier release refuses unknown fields.
 """
 
 from __future__ import annotations
@@ -20,9 +21,12 @@ from hashlib import sha256
 import msgspec
 from msgspec.structs import replace
 
+from cluster.helpers.timestamps import iso_text
 from cluster.users.document import BAN, GUESTS, User, UsersDocument
 
 KEPT_MS = 86_400_000
+ALL_GUESTS = "the users who are not listed"
+_KEPT_UNTIL = "kept_until_ms"
 
 
 class Listed(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -60,7 +64,7 @@ def follow(memory: Memory, document: UsersDocument, now_ms: int) -> tuple[dict[s
         since_ms = now_ms if former.missing_ms is None else former.missing_ms
         if now_ms < since_ms + KEPT_MS:
             after[name] = replace(former, missing_ms=since_ms)
-            users[name] = User("", disabled=True, id=former.id or former.given_id)
+            users[name] = replace(BAN, id=former.id or former.given_id, attributes={_KEPT_UNTIL: since_ms + KEPT_MS})
     return after, replace(document, users=users)
 
 
@@ -71,6 +75,19 @@ def record(
     before = {name: one for name, one in memory.items() if name != removed}
     after, in_force = follow(before, document, now_ms)
     return after, in_force, _warnings(before, after)
+
+
+def kept_until(user: User | None) -> str | None:
+    """Return when the data of a missing user are deleted, in ISO 8601, or None for any other entry in force."""
+    if user is None or user.role or _KEPT_UNTIL not in user.attributes:
+        return None
+    return iso_text(1000 * int(user.attributes[_KEPT_UNTIL]), precision="seconds")
+
+
+def missing_users(in_force: UsersDocument) -> dict[str, str]:
+    """Return `kept_until` for each missing user, with the names as an operator sees them."""
+    found = ((name, kept_until(user)) for name, user in in_force.users.items())
+    return {ALL_GUESTS if name == GUESTS else name: until for name, until in found if until}
 
 
 def missing_in(memory: Memory) -> list[str]:
@@ -92,11 +109,12 @@ def _warnings(before: Memory, after: Memory) -> list[str]:
         ),
         "missing for a day, so queues and conditions are deleted": {*were} - after.keys(),
     }
-    return [f"{_named(sorted(names))}: {text}" for text, names in news.items() if names]
+    return [f"{named(sorted(names))}: {text}" for text, names in news.items() if names]
 
 
-def _named(names: list[str]) -> str:
-    return ", ".join(repr(one) if one != GUESTS else "the users who are not listed" for one in names[:5]) + (
+def named(names: list[str]) -> str:
+    """List the first few of these missing users."""
+    return ", ".join(ALL_GUESTS if one in (GUESTS, ALL_GUESTS) else repr(one) for one in names[:5]) + (
         f" and {len(names) - 5:,} more" if len(names) > 5 else ""
     )
 

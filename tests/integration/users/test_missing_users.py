@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 
 import pytest
 
@@ -108,6 +109,22 @@ async def test_the_data_survive_restarts_until_a_day_has_passed_or_the_user_is_r
         assert await data_of(bolt(broker)) == ((0, 0) if end else (1, 1))
 
 
+@conversation
+async def test_the_list_and_the_status_show_until_when_the_data_are_kept(tmp_path):
+    save(tmp_path, bolt=entry("bolt"))
+    async with edge(path := write(tmp_path)) as broker:
+        await leave_data(broker)
+        await edit(broker, tmp_path)
+        status = await broker.admin.status()
+        until = status["missing_users"]["bolt"]
+        assert [until in one["text"] for one in status["warnings"] if "'bolt'" in one["text"]] == [True]
+        table = (await command(path, "list")).stdout
+        assert re.search(rf"bolt +nothing \(missing; data kept until {until}\)", table)
+        assert "ATTRIBUTES" not in table
+    row = json.loads((await command(path, "list", "--json")).stdout)[-1]
+    assert row == {"name": "bolt", "role": "", "disabled": True, "logins": [], "listeners": [], "kept_until": until}
+
+
 def test_with_a_store_only_user_remove_deletes_at_once(tmp_path, store_url):
     def in_force():
         return {name: one.disabled for name, one in users_in_force(one.config, users_reader(one.config)).users.items()}
@@ -121,6 +138,9 @@ def test_with_a_store_only_user_remove_deletes_at_once(tmp_path, store_url):
     assert in_force() == {"boss": False, "blot": False, "bolt": True}
     one.run("user", "remove", "bolt")
     assert in_force() == {"boss": False, "blot": False}
+    edited.write_text(one.run("user", "export").stdout.replace("blot:", "bolt:"))
+    one.run("user", "apply", str(edited))
+    assert "missing user blot are deleted" in one.run("user", "add", "blot", "--role", "operator").stderr
 
 
 def test_the_guests_keep_their_data_while_their_section_is_missing():
@@ -152,7 +172,7 @@ async def test_disable_bans_a_device_that_is_not_listed(tmp_path):
         assert (await command(path, "disable", "d4")).exit_code == 0
         await device.get(DisconnectPacket)
         assert (await log_in()).answer.reason
-        assert "d4" in (await command(path, "list")).stdout
+        assert re.search(r"d4 +nothing \(banned\)", (await command(path, "list")).stdout)
         assert "disabled" in (await command(path, "check", "d4")).output
         await command(path, "enable", "d4")
         assert not (await log_in()).answer.reason

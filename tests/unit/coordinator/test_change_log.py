@@ -4,7 +4,8 @@ import msgspec
 
 from cluster.messages import OPERATOR, Log, OperatorRequest, Peer, Received
 from cluster.users.directory import Hook
-from cluster.users.document import BAN, Role, User, UsersDocument, encode
+from cluster.users.document import BAN, Certificates, Role, User, UsersDocument, encode
+from cluster.users.missing import KEPT_MS, follow
 from tests.support.cluster.coordinator import Control, layers
 
 
@@ -47,9 +48,27 @@ def test_users_are_logged_by_name_and_key_and_not_again_after_a_restart():
     ]
     assert hand(control, **changed) == []
     assert hand(control.restart(cold=True, awaits_users=True), **changed) == []
-    assert hand(control, **changed | {"ana": BAN}) == [
-        "change by 'maria': locked out the user 'ana' (banned, or missing from the file)"
-    ]
+
+
+def test_bans_and_missing_users_are_logged_as_what_they_are():
+    def edit(now_ms=0, certificates=None, **users):
+        nonlocal memory
+        memory, in_force = follow(memory, UsersDocument({"a": Role()}, users, certificates=certificates), now_ms)
+        return "".join(request(control, "users", document=encode(in_force))).partition(": ")[2]
+
+    control, memory, ana = Control(layers()).serve(), {}, User("a", certificate="ana")
+    edit(ana=ana)
+    assert edit(ana=ana, lamp=BAN) == "banned 'lamp'"
+    assert edit(ana=ana) == "lifted the ban of 'lamp'"
+    assert edit() == "locked out 'ana' (missing; data kept until 1970-01-02T00:00:00Z)"
+    assert edit(ana=ana) == "added the user 'ana' (role 'a')"
+    edit()
+    assert edit(KEPT_MS) == "removed 'ana' (missing until now)"
+    edit(certificates=Certificates("a"))
+    assert edit().startswith("locked out the users who are not listed (missing; ")
+    assert edit(certificates=Certificates("a")) == "added the section 'certificates'"
+    edit()
+    assert edit(KEPT_MS) == "removed the users who are not listed (missing until now)"
 
 
 def test_every_name_is_logged_and_none_can_forge_a_line():

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from actors.storage import users_file
+from actors.storage.listed_users import ListedUsers
 from actors.storage.users_file import UsersFile, locked, write_users
 from cluster.config import Config, config_from
 from cluster.errors import ConfigError, KittiwakeError
@@ -152,6 +153,19 @@ def test_a_file_is_written_whole_for_its_owner_alone(path: Path) -> None:
     write_users(link, "new")
     assert (path.read_text(), path.stat().st_mode & 0o777, link.is_symlink()) == ("new", 0o600, True)
     assert sorted(os.listdir(path.parent)) == ["link.yaml", "users.yaml"]
+
+
+@conversation
+async def test_an_invalid_file_is_not_read_again_because_a_missing_users_day_has_ended(path, monkeypatch):
+    write_users(path, text_with("anna"))
+    cluster, file = started(), UsersFile(settings(path), print)
+    await file.begin(cluster.admin, 30)
+    monkeypatch.setattr(ListedUsers, "is_due", True)
+    write_users(path, "users: {")
+    await file._poll(cluster.admin)
+    monkeypatch.setattr(users_file, "read_users", lambda *_: pytest.fail("it was read again"))
+    await file._poll(cluster.admin)
+    assert "not YAML" in cluster.failed
 
 
 def keys_in(cluster):
