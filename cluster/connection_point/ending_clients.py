@@ -8,21 +8,25 @@ session that moves between two requests is not missed.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Final
 
 import msgspec
 
 from cluster.connection_point.parts import Parts
+from cluster.connection_point.state.prefix_index import PrefixIndex
 from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.table import ClientTable
 from cluster.messages import COORDINATOR_PEER, ChangeSessions, Explained, Send
 from cluster.messages.operators import ClientsEnded, EndClients
 from cluster.users.names import service_of
 from cluster.wire.frames import Bye
 
 BATCH: Final = 500
-"""How many sessions one request deletes, while the other clients wait."""
+"""How many sessions one request examines and deletes, while the other clients wait."""
+INDEX_MS: Final = 10_000
+"""How long the index of a bulk deletion is kept after a batch."""
 SHOWN: Final = 20
 REASON: Final = "an operator has disconnected this client"
 
@@ -32,23 +36,27 @@ _client_id: Callable[[Session], str] = attrgetter("client_id")
 def end_clients(message: ChangeSessions, parts: Parts) -> None:
     """Carry out an `EndClients` request, and reply once its deletions are on disk. See `Admin.delete_sessions`."""
     request, journal = msgspec.json.decode(message.arguments, type=EndClients), parts.journal
-    chosen, internal = _select(request, parts)
-    batch = heapq.nsmallest(SHOWN if request.action == "preview" else BATCH, chosen, key=_client_id)
+    is_bulk, last = request.is_prefix and request.action != "preview", None
+    # Only the first batch scans all sessions, to count the internal ones.
+    chosen, internal = _select(request, () if is_bulk and request.after else parts.table.sessions.values())
+    if is_bulk:
+        batch, last = _next_batch(request, parts)
+        chosen, _ = _select(request, batch)
     ended: dict[str, int] = {}
     reply: dict[str, object] = {"internal": internal, "busy": 0, "last": None}
     if request.action == "preview":
         present = [one for one in chosen if not one.residence.is_arriving]  # the donor counts those
-        ended = {one.client_id: one.queue.unsettled for one in batch}
+        ended = {one.client_id: one.queue.unsettled for one in heapq.nsmallest(SHOWN, chosen, key=_client_id)}
         connected, unread = sum(one.connection is not None for one in present), sum(map(_unread, present))
         reply |= {"sessions": len(present), "connected": connected, "unread": unread}
     else:
-        ready = [one for one in batch if not _is_busy(one, request, parts)]
+        ready = [one for one in chosen if not _is_busy(one, request, parts)]
         ended = {
             one.client_id: _unread(one) for one in ready if request.action == "delete" or one.connection is not None
         }
         for session in ready:
             _end(session, request, parts)
-        reply |= {"busy": len(batch) - len(ready), "last": batch[-1].client_id if len(chosen) > BATCH else None}
+        reply |= {"busy": len(chosen) - len(ready), "last": last}
         if ended:
             parts.out.append(Send(COORDINATOR_PEER, ClientsEnded(message.by, request, ended)))
     answer = Send(COORDINATOR_PEER, Explained(message.question, msgspec.json.encode(reply | {"ended": ended})))
@@ -56,9 +64,28 @@ def end_clients(message: ChangeSessions, parts: Parts) -> None:
     journal.when(journal.gate_batch if has_deleted else 0, lambda: parts.out.append(answer))
 
 
-def _select(request: EndClients, parts: Parts) -> tuple[list[Session], int]:
+def drop_idle_indexes(table: ClientTable, now_ms: int) -> None:
+    """Only the caller knows when a deletion has ended at all connection points."""
+    if table.indexes:
+        table.indexes = {prefix: one for prefix, one in table.indexes.items() if now_ms < one.used_ms + INDEX_MS}
+
+
+def _next_batch(request: EndClients, parts: Parts) -> tuple[list[Session], str | None]:
+    """Return the sessions of a prefix that this request examines, and the last id if more follow."""
+    prefix, table, now_ms = request.client_id, parts.table, parts.clock.now_ms
+    if not request.after or prefix not in table.indexes:  # a new deletion need not pass the entries of an earlier one
+        entries = [(one.client_id, number) for number, one in table.sessions.items()]
+        table.indexes[prefix] = PrefixIndex((one for one in entries if one[0].startswith(prefix)), now_ms)
+    index = table.indexes[prefix]
+    index.used_ms = now_ms
+    entries, last = index.batch(request.after, BATCH)
+    found = ((client_id, table.sessions.get(number)) for client_id, number in dict.fromkeys(entries))
+    return [one for client_id, one in found if one is not None and one.client_id == client_id], last
+
+
+def _select(request: EndClients, sessions: Iterable[Session]) -> tuple[list[Session], int]:
     """Return the sessions that a request names, and the number of internal ones that it leaves out."""
-    name, after, sessions = request.client_id, request.after, parts.table.sessions.values()
+    name, after = request.client_id, request.after
     if not request.is_prefix:
         return [one for one in sessions if one.client_id == name], 0
     fitting = [one for one in sessions if one.client_id > after and one.client_id.startswith(name)]

@@ -7,17 +7,18 @@ are logged, because their values can be secret.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from msgspec import DecodeError, Struct
+from msgspec import DecodeError, Struct, json
 
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.stored_state import Operation
 from cluster.coordinator.target import PLURALS
 from cluster.helpers.quantities import plural
-from cluster.messages import Definition, Log, Users
+from cluster.messages import Definition, Log, OperatorRequest, Users
 from cluster.messages.operators import ClientsEnded, EndClients
 from cluster.users.document import BAN, GUESTS, User, UsersDocument, decode
 from cluster.users.missing import kept_until, named
@@ -25,7 +26,7 @@ from cluster.users.missing import kept_until, named
 CLUSTER: Final = "the cluster"
 CHANGES_PER_LINE: Final = 50
 GATHER_MS: Final = 3000
-"""How long the line about a bulk deletion waits for a further batch."""
+"""How long the line with the count of a bulk deletion waits for a further batch."""
 
 
 def log_change(shared: SharedState, by: str, change: str) -> None:
@@ -74,14 +75,29 @@ class ChangeLog:
         for first in range(0, len(changes), CHANGES_PER_LINE):
             log_change(self._shared, by, "; ".join(changes[first : first + CHANGES_PER_LINE]))
 
+    def forwarding(self, request: OperatorRequest) -> None:
+        """Log a bulk deletion before its first batch, because a crash would lose the line that counts all batches."""
+        if request.command == "end_clients":
+            with contextlib.suppress(DecodeError):  # the request is refused
+                ending = json.decode(request.arguments, type=EndClients)
+                if ending.is_prefix and ending.action == "delete":
+                    self._deletion(request.by, ending)
+
+    def _deletion(self, by: str, request: EndClients) -> _BulkDeletion:
+        if (key := (by, request.client_id, request.offline)) not in self._deletions:
+            sessions = "offline sessions" if request.offline else "sessions"
+            log_change(self._shared, by, f"deleting the {sessions} whose id begins with {request.client_id!r}")
+        deletion = self._deletions.setdefault(key, _BulkDeletion())
+        deletion.last_ms = self._shared.now_ms
+        return deletion
+
     def clients_ended(self, message: ClientsEnded) -> None:
         request: EndClients = message.request
         unread = sum(message.unread.values())
         if request.is_prefix:
-            deletion = self._deletions.setdefault((message.by, request.client_id, request.offline), _BulkDeletion())
+            deletion = self._deletion(message.by, request)
             deletion.sessions += len(message.unread)
             deletion.unread += unread
-            deletion.last_ms = self._shared.now_ms
         elif request.action == "delete":
             log_change(self._shared, message.by, f"deleted the session {request.client_id!r}{_with(unread)}")
         else:

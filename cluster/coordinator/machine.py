@@ -347,6 +347,7 @@ class Coordinator:
             case Received(peer, StatusRequest()):
                 shared.out.append(Send(peer, Status(msgspec.json.encode(self.status()))))
             case Received(peer, OperatorRequest() as request) if request.command in FORWARDED:
+                self._changes.forwarding(request)
                 self._requests.pass_on(peer, request)
             case Received(peer, OperatorRequest() as request):
                 answer = self._requests.answer(request, self.autoscaler)

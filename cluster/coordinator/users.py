@@ -108,9 +108,7 @@ class UserDistribution:
         if not (missing := self.missing()):
             return []
         names, first = named(sorted(missing, key=missing.__getitem__)), min(missing.values())
-        text = (
-            f"missing from the users file: {names}; queues and conditions are kept until {first}"
-        )
+        text = f"missing from the users file: {names}; queues and conditions are kept until {first}"
         advice = "restore the entries, or delete the data now with `kittiwake user remove`"
         return [Fault("broker", "users", "problem", text, advice)]
 

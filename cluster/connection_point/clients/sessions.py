@@ -69,7 +69,7 @@ class SessionFactory:
         assert self._membership.view is not None, "a session before a view"
         number = self.number()
         key = client_key(self._membership.slot, number)
-        session = self._table.sessions[number] = Session(
+        session = Session(
             connection=None,
             client_id=hello.client_id,
             key=key,
@@ -78,6 +78,7 @@ class SessionFactory:
             outbox=self.outbox(window),
             publications=ClientPublications(key),
         )
+        self._table.add_session(number, session)
         if hello.moving and not hello.durable:
             session.expect_move(Arrival([] if hello.folds else None))  # a client without rules need not send MoveOver
         session.outbox.is_prompt = window >= WINDOW_MIN

@@ -129,7 +129,7 @@ class DurableSessions:
 
     def detached(self, durable: DurableSession, access_point: Peer) -> Session:
         """Create and register the `Session` of a durable session that has no connection."""
-        session = self._table.sessions[durable.number] = Session(
+        session = Session(
             connection=None,
             client_id=durable.client_id,
             key=client_key(self._membership.slot, durable.number),
@@ -137,6 +137,7 @@ class DurableSessions:
             access_point=access_point,
             outbox=NO_OUTBOX,
         )
+        self._table.add_session(durable.number, session)
         session.make_durable(durable)
         texts = {number: held.filter for number, held in durable.subscriptions.items()}
         if any(map(names_in, texts.values())):

@@ -3,6 +3,7 @@
 clock                the current time
 membership           this connection point's slot, and the current and next view
 table                the connections and sessions
+prefix_index         the sessions of a bulk deletion, in the order of their client ids
 shared_rules         the subscribers of each shared rule
 output               the instructions that the current event has produced
 output_gate          holds back the effects of a change until it is on disk

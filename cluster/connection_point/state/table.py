@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from cluster.connection_point.state.prefix_index import PrefixIndex
 from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.shared_rules import SharedRules
 
@@ -27,10 +28,18 @@ class ClientTable:
     """The sessions, by number, that may have `Session.stalled_ms` set."""
     placed: dict[str, str] = field(default_factory=dict)
     """The `PlacedReport.id` of each condition that is placed on gateways, by the client id of its session."""
+    indexes: dict[str, PrefixIndex] = field(default_factory=dict)
+    """The index of each prefix whose sessions an operator is deleting."""
     shared_rules: SharedRules = field(init=False)
 
     def __post_init__(self) -> None:
         self.shared_rules = SharedRules(self.sessions)
+
+    def add_session(self, number: int, session: Session) -> None:
+        self.sessions[number] = session
+        for prefix, index in self.indexes.items():  # a session that moves here must not escape a deletion
+            if session.client_id.startswith(prefix):
+                index.entries.add((session.client_id, number))
 
     def connection_of(self, session: Session) -> Connection | None:
         return None if session.connection is None else self.connections.get(session.connection)

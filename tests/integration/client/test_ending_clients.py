@@ -7,6 +7,8 @@ import pytest
 
 from cluster import admin
 from cluster.client import connect_sync
+from cluster.connection_point import ending_clients
+from cluster.connection_point.state.prefix_index import PrefixIndex
 from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, Explained, Relay
 from cluster.mqtt.packets import DisconnectPacket, Properties, Will
@@ -112,6 +114,36 @@ async def test_no_session_escapes_a_deletion_by_moving(passed, monkeypatch):
         assert (await deletion)["sessions"] == 2
         assert (await cluster.admin.wait(operation["number"]))["state"] == "done"
         assert await listed(cluster) == ["kept"]
+
+
+@conversation
+async def test_a_bulk_deletion_scans_once_and_finds_the_sessions_that_arrive_meanwhile(monkeypatch):
+    select, examined = ending_clients._select, []
+    monkeypatch.setattr(ending_clients, "BATCH", 2)
+    monkeypatch.setattr(
+        ending_clients, "_select", lambda request, sessions: examined.extend(sessions) or select(request, sessions)
+    )
+    async with LocalCluster() as cluster:
+        for client_id in (*(f"old/{number:02}" for number in range(20)), "other"):
+            await leave_session(cluster, client_id)
+        request = cluster.admin._request
+
+        async def arrive_after_first(command, arguments):
+            answer = await request(command, arguments)
+            if command == "end_clients" and not arguments.after:
+                await leave_session(cluster, "old/10a")
+            return answer
+
+        monkeypatch.setattr(cluster.admin, "_request", arrive_after_first)
+        assert (await cluster.admin.delete_sessions("old/"))["sessions"] == 21
+        assert len(examined) == 2 * 21
+        assert await listed(cluster) == ["other"]
+
+
+def test_a_batch_has_all_sessions_of_its_last_client_id():
+    index = PrefixIndex([("c", 4), ("b", 2), ("a", 1), ("b", 3)], 0)
+    assert index.batch("", 2) == ([("a", 1), ("b", 2), ("b", 3)], "b")
+    assert [index.batch(after, 2) for after in "bc"] == [([("c", 4)], None), ([], None)]
 
 
 def test_a_blocking_program_can_do_the_same():

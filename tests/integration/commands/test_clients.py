@@ -96,7 +96,9 @@ async def test_a_bulk_deletion_shows_first_what_it_deletes(tmp_path, kittiwake, 
         left = (await broker.admin.clients(order="name"))["clients"]
         assert [one["client_id"] for one in left] == ["old/_sink/chat", "other"]
     await Device.close_all()
-    assert [one.partition(": ")[2] for one in changes()[1:]] == [
+    assert sorted((one.partition(": ")[2] for one in changes()[1:]), key=lambda one: one.startswith("deleted")) == [
+        "deleting the offline sessions whose id begins with 'old/'",
+        "deleting the sessions whose id begins with 'old/'",
         "deleted 1 offline session whose id begins with 'old/'",
         "deleted 21 sessions whose id begins with 'old/'",
     ]

@@ -71,6 +71,17 @@ def test_bans_and_missing_users_are_logged_as_what_they_are():
     assert edit(KEPT_MS) == "removed the users who are not listed (missing until now)"
 
 
+def test_a_bulk_deletion_is_logged_once_before_any_session_is_deleted():
+    control, asked = Control(layers()).serve(), {"client_id": "old/", "is_prefix": True}
+    assert request(control, "end_clients", action="preview", **asked) == []
+    assert request(control, "end_clients", action="no such", **asked) == []
+    message = OperatorRequest("end_clients", msgspec.json.encode(asked | {"action": "delete"}), "maria")
+    first, *rest = control.machine.handle(Received(Peer(OPERATOR, 1), message))
+    assert changes([first]) == ["change by 'maria': deleting the sessions whose id begins with 'old/'"]
+    assert rest
+    assert request(control, "end_clients", action="delete", after="old/5", **asked) == []
+
+
 def test_every_name_is_logged_and_none_can_forge_a_line():
     names = [f"x\n\u202e{number}" for number in range(120)]
     lines = hand(Control(layers()).serve(), "evil\n\x1b[2J", **dict.fromkeys(names, User("a")))
