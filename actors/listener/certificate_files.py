@@ -76,13 +76,14 @@ class CertificateFiles:
         self._files = files
         self._stamps = self._read_stamps()
         self._retry_s = math.inf  # when to read unchanged files again, in Unix seconds
+        self._starts_s = 0.0
         self.is_loaded = True
         self.trust = ClientTrust(None, setting)
         self.on_trust: Callable[[TrustChanged], None] = lambda _: None
         self._is_trust_due = files.client_crl is not None
         self._warned_end_s = math.inf  # the `ClientTrust.end_s` of which the log has warned
         try:
-            self.contexts, self._ends_s, self.trust = self._load()
+            self.contexts, self._starts_s, self._ends_s, self.trust = self._load()
         except ConfigError as error:
             if not is_replacement:
                 raise
@@ -92,11 +93,11 @@ class CertificateFiles:
         else:
             self._warn()
 
-    def _load(self) -> tuple[TlsContexts, float, ClientTrust]:
-        read = partial(read_certificate, self._files, self.setting, self._options)
-        context, ends_s = read()
+    def _load(self) -> tuple[TlsContexts, float, float, ClientTrust]:
+        read = partial(_read_context, self._files, self.setting, self._options)
+        context, (starts_s, ends_s) = read()
         contexts = TlsContexts(context, lambda: read()[0], self._secret, resumes=self._files.tickets)
-        return contexts, ends_s, read_trust(self._files, self.setting)
+        return contexts, starts_s, ends_s, read_trust(self._files, self.setting)
 
     @property
     def context(self) -> ssl.SSLContext:
@@ -105,6 +106,11 @@ class CertificateFiles:
     @property
     def is_usable(self) -> bool:
         return self.is_loaded and time.time() <= self._ends_s
+
+    def lockouts(self) -> list[str]:
+        """Return why clients are refused, other than by an expired certificate. Each text begins with the setting."""
+        is_early = time.time() < self._starts_s
+        return [f"{self.setting}: the certificate is not valid yet"] * is_early + self.trust.lockouts()
 
     def refresh(self) -> None:
         """Reload the files if they have changed. If they are unusable, log once and keep the old certificate."""
@@ -121,7 +127,7 @@ class CertificateFiles:
                 if (start_s := _validity_of(self._files.certificate)[0]) > time.time():
                     self._retry_s = start_s
                 check_dates(self._files.certificate, self.setting)
-            self.contexts, self._ends_s, self.trust = loaded
+            self.contexts, self._starts_s, self._ends_s, self.trust = loaded
         except (ConfigError, OSError, ValueError) as error:
             log.error("%s%s", error, "; the previous certificate stays in use" if self.is_loaded else "")
         else:
@@ -178,12 +184,17 @@ def read_certificate(
     Raises:
         ConfigError: The files are unusable. The message names `setting`.
     """
+    context, (_, ends_s) = _read_context(files, setting, options)
+    return context, ends_s
+
+
+def _read_context(files: TlsFiles, setting: str, options: TlsOptions) -> tuple[ssl.SSLContext, tuple[float, float]]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
     context.num_tickets = 0  # `tls_contexts.py` enables tickets where they are safe
     context.set_alpn_protocols([ALPN, *WEB])
-    ends_s = load_certificate(context, files.certificate, files.key, setting)
+    validity = load_certificate(context, files.certificate, files.key, setting)
     if files.client_ca is not None:
         load_authorities(context, files.client_ca, f"{setting}: client_ca")
         context.verify_mode = ssl.CERT_REQUIRED if options.requires_certificate else ssl.CERT_OPTIONAL
@@ -194,7 +205,7 @@ def read_certificate(
             context.set_ciphers(options.ciphers)
         except (ssl.SSLError, ValueError) as error:
             raise ConfigError(f"{setting}: the list {options.ciphers!r} selects no cipher") from error
-    return context, ends_s
+    return context, validity
 
 
 def read_trust(files: TlsFiles, setting: str) -> ClientTrust:
@@ -205,12 +216,12 @@ def read_trust(files: TlsFiles, setting: str) -> ClientTrust:
         raise ConfigError(f"{setting}: client_ca or client_crl: {_why(error, 'not in PEM form')}") from error
 
 
-def load_certificate(context: ssl.SSLContext, certificate: str, key: str, setting: str) -> float:
-    """Load a certificate and its key, and return the chain's earliest expiry in Unix seconds. Raises ConfigError."""
+def load_certificate(context: ssl.SSLContext, certificate: str, key: str, setting: str) -> tuple[float, float]:
+    """Load a certificate and its key, and return when the whole chain is valid, in Unix seconds. Raises ConfigError."""
     try:
         # Without a password callback, OpenSSL would prompt on the terminal for an encrypted key.
         context.load_cert_chain(certificate, key, password=lambda: "")
-        return _validity_of(certificate)[1]
+        return _validity_of(certificate)
     except (OSError, ValueError) as error:  # SSLError is an OSError
         reason = _why(error, "expected a certificate and its own unencrypted key in PEM form")
         raise ConfigError(f"{setting}: certificate {certificate}, key {key}: {reason}") from error

@@ -54,6 +54,8 @@ class ClientTrust:
         causes = [cause for (cause, _), end_s in self._ends_s.items() if end_s < now_s]
         early = {one.issuer for one in self._lists} - {one.issuer for one in self._lists if one.start_s <= now_s}
         causes += [f"client_crl: the list of {_named(name)} is not valid yet" for name in sorted(early)]
+        if all(now_s < one.start_s for one in self._authorities):  # one of several may be installed ahead of its use
+            causes += [f"client_ca: {_named(one.subject)} is not valid yet" for one in self._authorities[:1]]
         return [f"{self._setting}.{cause}" for cause in causes]
 
     def changed(self) -> TrustChanged:

@@ -277,7 +277,7 @@ class Clients:
         return {one.files.setting for one in self._all_handshakes if not one.files.is_usable}
 
     def lockouts(self) -> list[str]:
-        return [text for one in self._all_handshakes for text in one.files.trust.lockouts()]
+        return [text for one in self._all_handshakes for text in one.files.lockouts()]
 
     def expect(self, slot: int, addresses: list[str]) -> None:
         """Lead reconnecting clients to this machine, and then to the connection point `slot`."""

@@ -21,5 +21,6 @@ filter_worker   the subprocess that parses expensive filters
 past_worker     the subprocess that reads the matched output for subscriptions with `since`
 queue_ages      measures how long messages have waited in a slice's queues
 file_watch      finds the files that would keep a replacement from starting
+login_files     announces the expiry of the files on which logins depend, and reports lockouts
 node            CPU and memory measurements
 """

@@ -80,10 +80,14 @@ def _stamp(path: str) -> object:
 
 
 class FileWatch:
-    """Reads the needed files whenever they change. It has a thread, because a mount can hang."""
+    """Reads the needed files whenever they change. It has a thread, because a mount can hang.
 
-    def __init__(self, needed: Callable[[], Iterable[NeededFiles]]) -> None:
-        self._needed = needed
+    Args:
+        then: Called on that thread after each round.
+    """
+
+    def __init__(self, needed: Callable[[], Iterable[NeededFiles]], then: Callable[[], None] = lambda: None) -> None:
+        self._needed, self._then = needed, then
         self._usable: dict[str, object] = {}  # by setting, the stamps with which its files were last usable
         self._errors: list[str] = []
         self._checking: tuple[str, float] | None = None  # the setting whose files are being read, and since when
@@ -103,6 +107,8 @@ class FileWatch:
         while not self._closed.wait(POLL_S):
             try:
                 self._errors = list(filter(None, map(self._error_of, self._needed())))
+                self._checking = "the files for logins", time.monotonic()
+                self._then()
             except Exception:
                 log.exception("the configured files could not be checked")
             self._checking = None

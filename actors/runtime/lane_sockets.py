@@ -167,7 +167,7 @@ def certificate_gauges(settings: LaneSettings) -> dict[str, int]:
         return {}
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        ends_s = load_certificate(context, settings.tls.certificate, settings.tls.key, "lanes.tls")
+        _, ends_s = load_certificate(context, settings.tls.certificate, settings.tls.key, "lanes.tls")
     except ConfigError:
         ends_s = time.time()  # new connections fail with unusable files, as they do with an expired certificate
     return {"lanes_certificate_expires_seconds": round((ends_s - time.time()) * 1e6)}

@@ -30,6 +30,7 @@ from actors.runtime.following import CoordinatorFollower
 from actors.runtime.idling import COORDINATOR_TICK_S, SLICE_TICK_S, Idling, is_routine, may_idle
 from actors.runtime.lane_sockets import certificate_gauges
 from actors.runtime.local_lanes import LocalLanes
+from actors.runtime.login_files import LoginFiles
 from actors.runtime.node import process_core_wait_ms, process_cpu_ms
 from actors.runtime.past_worker import PastWorker
 from actors.runtime.performers import Supervisor
@@ -187,8 +188,10 @@ async def start_coordinator(
     shell = Shell(Identity(COORDINATOR, 0, incarnation), secret, failed=failed, measures=measures, turn_ns=None)
     shell.directory = None if config is None else config.directory
     shell.persists_to_disk = config is not None and config.store.url is None
+    logins = LoginFiles(lambda: machine.reloads.config, machine.users)
     if config is not None:
-        machine.health.host_faults = lambda: storage_faults(config.directory)
+        machine.health.host_faults = lambda: storage_faults(config.directory) + logins.faults()
+        machine.health.host_warnings, machine.health.host_gauges = logins.warnings, logins.gauges
     machine.watcher.core_wait_ms = lambda join: process_core_wait_ms(join.pid) if join.host == host else 0
     machine.watcher.cpu_ms = lambda join: process_cpu_ms(join.pid) if join.host == host else 0
     clocked = Clocked(machine, measures)
@@ -203,7 +206,9 @@ async def start_coordinator(
         raise
     shell.handler = clocked
     if config is not None:
-        files = FileWatch(lambda: [*slice_files(machine.reloads.config), *service_files(machine.reloads.config)])
+        files = FileWatch(
+            lambda: [*slice_files(machine.reloads.config), *service_files(machine.reloads.config)], logins.refresh
+        )
         shell.companions.append(files)
         machine.health.unusable_files = lambda: files.errors
     if config is not None and may_idle(config):

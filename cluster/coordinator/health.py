@@ -77,6 +77,8 @@ class HealthWatch:
         """Since when each condition has not been running."""
         self.host_faults: Callable[[], list[Fault]] = list
         """Returns the faults that only the hosting process knows."""
+        self.host_warnings: Callable[[], list[Fault]] = list
+        self.host_gauges: Callable[[], dict[str, int]] = dict
         self.unusable_files: Callable[[], list[str]] = list
         """Returns the errors of the files that a replacement would need on the coordinator's machine."""
 

@@ -124,6 +124,7 @@ from cluster.messages import (
     StatusRequest,
     TakeoverBarrier,
     Tick,
+    Users,
     UsersInForce,
 )
 from cluster.messages.conditions import PartReport
@@ -548,8 +549,12 @@ class Coordinator:
         document["health"] = msgspec.to_builtins(self.health.faults(document))
         of_conditions = self.health.paused_conditions(of_tenants=True) + self.health.costly_conditions()
         warnings = [*warnings_in(document), *of_conditions, *self._unread.warnings(), *self._users.missing_warnings()]
-        document["warnings"] = msgspec.to_builtins(warnings + self.health.flow_warnings())
+        document["warnings"] = msgspec.to_builtins(warnings + self.health.flow_warnings() + self.health.host_warnings())
         return document
+
+    def users(self) -> Users | None:
+        """Return the latest user list, or None until a starting cluster has received it."""
+        return self._shared.stored.users
 
     def faults(self) -> list[Fault]:
         """Return the health verdict, which is also the key `health` of the status."""
@@ -563,7 +568,8 @@ class Coordinator:
     def gauges(self) -> dict[str, int]:
         """Return the coordinator's counters and gauges, keyed as in `metrics/catalogue.py`."""
         health = self.health
-        return self._measures.gauges() | health.slowing.gauges() | {"unusable_files": health.count_unusable_files()}
+        of_files = health.host_gauges() | {"unusable_files": health.count_unusable_files()}
+        return self._measures.gauges() | health.slowing.gauges() | of_files
 
     def histograms(self) -> dict[str, list[int]]:
         """Return the state of each of the coordinator's histograms, by metric key."""

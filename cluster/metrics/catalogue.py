@@ -620,6 +620,12 @@ CLUSTER = (
     _gauge("coordinator_sessions", COORDINATOR, "Clients known to the coordinator as logged in.", labels=()),
     _gauge("conditions", COORDINATOR, "Defined conditions and shared rules.", labels=()),
     _gauge("conditions_stopped", COORDINATOR, "Conditions that have failed or are paused.", labels=()),
+    _gauge(
+        "login_files_expire_seconds",
+        COORDINATOR,
+        "Time until the next certificate in `hook.ca`, `web.ca`, `web.tls` or `ngsi.tls` expires. Absent without them.",
+        labels=(),
+    ),
     _gauge("users_failed", COORDINATOR, "1 while the users file cannot be loaded, else 0.", labels=()),
 )
 

@@ -319,6 +319,16 @@ groups:
           description: >-
             None of that authority's clients can connect afterwards. Replace tls.client_crl or tls.client_ca on every
             machine that runs a connection point. The broker loads the new files within seconds.
+      # One week leaves time to get a new certificate.
+      - alert: KittiwakeLoginFileExpires
+        expr: min by (cluster) (kittiwake_login_files_expire_seconds) < 7 * 86400
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "a certificate on which logins depend expires in {{ $value | humanizeDuration }}"
+          description: >-
+            Afterwards, the users of the hook, the web server or the NGSI server cannot log in. Renew hook.ca, web.ca,
+            web.tls or ngsi.tls; `kittiwake status` names the file. The new file is loaded without a restart.
       # One week leaves time to copy new files to every machine.
       - alert: KittiwakeLanesCertificateExpires
         expr: min by (cluster) (kittiwake_lanes_certificate_expires_seconds) < 7 * 86400

@@ -182,6 +182,17 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="KittiwakeClientTrustExpires", alertstate="firing", severity="ticket"}', value: 1}
 
+  - name: the authority of the hook has less than a week left
+    interval: 15s
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x240'}
+      - {series: 'kittiwake_login_files_expire_seconds', values: '604815-15x60'}
+    promql_expr_test:
+      - expr: 'ALERTS'
+        eval_time: 11m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KittiwakeLoginFileExpires", alertstate="firing", severity="ticket"}', value: 1}
+
   - name: the certificate for the connections between machines has less than a week left
     interval: 15s
     input_series:

@@ -50,6 +50,7 @@ NOT_HERE = {
     "kittiwake_certificate_expires_seconds",
     "kittiwake_client_trust_expires_seconds",
     "kittiwake_lanes_certificate_expires_seconds",
+    "kittiwake_login_files_expire_seconds",
     *(metric.name for metric in (*SINKS, *GROUPS, *PIPELINE)),
     *(metric.name for metric, _ in UPLINK_METRICS),
 }
