@@ -26,7 +26,7 @@ from actors.monitoring.status_text import copied_grid, grid_words, lost_members
 from actors.process.child_process import Irreplaceable
 from actors.process.logs import Info, announce, logging_to_stderr, report
 from actors.process.process_table import exists
-from actors.process.streams import guard_streams
+from actors.process.streams import guard_streams, print_first
 from actors.startup.lean_ray import keep_ray_lean
 from actors.startup.owners import describe_cluster, take_data
 from actors.startup.run_files import ConfigFile, running
@@ -306,7 +306,7 @@ async def _up(site: LocalUplink, signals: SignalHandlers, fresh: bool, path: str
         risks = [] if config.ray.address is None else loss_lines(config, await broker.status())
         lines = (*mqtt_line(broker.mqtt_addresses, config), *addresses, *access_warnings(config), *risks, hints)
         # Only now, because these steps use the store, whose outage must not end a cluster that is ready.
-        _ready(config, broker, begun_s, f"data in {place}; Ctrl-C ends it")
+        await _ready(config, broker, begun_s, f"data in {place}; Ctrl-C ends it")
         for line in lines:
             announce(line)
         await _watch(config, broker, irreplaceable)
@@ -330,7 +330,7 @@ async def _up_detached(
             raise
         return report(Info("down"))  # after a failure, a service manager would undo the operator's `stop`
     signals.arm()
-    _ready(config, broker, begun_s, "data in the store; `kittiwake stop` ends it")
+    await _ready(config, broker, begun_s, "data in the store; `kittiwake stop` ends it")
     if detach:
         await _describe_detached(site, broker)
         return None
@@ -381,9 +381,8 @@ async def _settled_status(config: Config, broker: Broker) -> ClusterStatus:
         await asyncio.sleep(WATCH_S)
 
 
-def _ready(config: Config, broker: Broker, begun_s: float, rest: str) -> None:
-    for endpoint in broker.endpoints:
-        click.echo(endpoint)
+async def _ready(config: Config, broker: Broker, begun_s: float, rest: str) -> None:
+    await asyncio.to_thread(print_first, broker.endpoints)
     addresses = [address for endpoint in broker.endpoints for address in parse_url(endpoint)]
     url = join_url(addresses, tls=config.client_port.tls is not None)
     announce(f"ready on {url} after {time.monotonic() - begun_s:.0f} s, {rest}")

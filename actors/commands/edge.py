@@ -22,7 +22,7 @@ from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
 from actors.process.logs import Info, announce, logging_to_stderr, report
-from actors.process.streams import guard_streams
+from actors.process.streams import guard_streams, print_first
 from actors.runtime.garbage import tune_collector
 from actors.startup.run_files import listed_directories, running, running_at
 from actors.startup.services import notify_ready
@@ -165,8 +165,7 @@ async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
         for warning in await start_warnings(site):
             report(warning)
         tune_collector()
-        for endpoint in broker.endpoints:
-            click.echo(endpoint)
+        await asyncio.to_thread(print_first, broker.endpoints)
         ready = f"ready on {broker.url}, data in {short_path(config.directory)}; Ctrl-C ends it"
         for line in (ready, *mqtt_line(broker.mqtt_addresses, config), *access_warnings(config)):
             announce(line)

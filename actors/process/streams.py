@@ -18,13 +18,14 @@ import sys
 import threading
 import time
 from collections import deque
+from collections.abc import Iterable
 
 QUEUE_BYTES = 1 << 20
 """Maximum size of the lines that wait for one stream."""
 CHUNK_BYTES = 1 << 16
 """Maximum size of one read, and of an unfinished line that is held back."""
 DRAIN_S = 2.0
-"""How long an exiting process waits for a stream to take the queued lines."""
+"""How long a starting or exiting process waits for a stream to take the queued lines."""
 STDOUT, STDERR = 1, 2
 CLOSED = -1
 
@@ -54,12 +55,18 @@ class Relay:
         for work in (self._read, self._write):
             threading.Thread(target=work, name=f"{name}{work.__name__}", daemon=True).start()
 
+    def flush(self, deadline_s: float) -> None:
+        """Wait until all whole lines so far are written, or until this monotonic time."""
+        with self._changed:
+            self._changed.wait_for(
+                lambda: not self._chunks and not select.select([self._outlet], [], [], 0)[0],
+                deadline_s - time.monotonic(),
+            )
+
     def drain(self, deadline_s: float) -> None:
         """Wait until all output so far is written, or until this monotonic time. Report the rest as lost."""
         with self._changed:
-            self._changed.wait_for(
-                lambda: not select.select([self._outlet], [], [], 0)[0], deadline_s - time.monotonic()
-            )
+            self.flush(deadline_s)
             self._enqueue(self._unfinished)
             self._unfinished = b""
             if not self._changed.wait_for(lambda: not self._chunks, deadline_s - time.monotonic()):
@@ -163,6 +170,16 @@ def guard_streams() -> None:
         file = io.BufferedWriter(io.FileIO(number, "w", closefd=False))
         setattr(sys, name, _RelayedText(file, encoding, "backslashreplace", line_buffering=True))
     atexit.register(drain_streams)
+
+
+def print_first(lines: Iterable[str]) -> None:
+    """Print lines to stdout, and wait up to DRAIN_S until it has them, so that they precede what stderr gets next.
+
+    A script may read the URLs on stdout as soon as stderr, or systemd, reports that the broker is ready.
+    """
+    print(*lines, sep="\n", flush=True)
+    if _relays:
+        _relays[STDOUT].flush(time.monotonic() + DRAIN_S)
 
 
 def drain_streams() -> None:

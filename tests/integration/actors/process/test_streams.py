@@ -45,6 +45,18 @@ def test_working_streams_get_everything_in_order():
     assert outcome(code, redirection="2>&1") == (3, expected, b"")
 
 
+def test_a_slow_stdout_has_the_urls_when_stderr_reports_readiness(tmp_path):
+    code = """
+sys.modules[Relay.__module__].DRAIN_S, send = 600, Relay._send
+Relay._send = lambda self, chunk: time.sleep(0.2 * (b"url" in chunk)) or send(self, chunk)
+print_first(["url"])
+print("ready", file=sys.stderr)
+input()"""
+    with (tmp_path / "out").open("wb") as out, guarded(code, stdout=out, stdin=subprocess.PIPE) as process:
+        assert process.stderr.readline() == b"ready\n"
+        assert (tmp_path / "out").read_text() == "url\n"
+
+
 def test_a_final_traceback_is_written():
     code, _, err = outcome("raise KeyError('last words')")
     assert (code, err.splitlines()[-1]) == (1, b"KeyError: 'last words'")
