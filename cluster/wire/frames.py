@@ -91,7 +91,7 @@ LEASE_MS_MAX = 86_400_000
 EXPIRY_LIMIT = re.compile(r"expires is \d+ s, the limit is (\d+) s")
 """Matches the reason of the Bye that refuses `Hello.expires_s`."""
 
-REDELIVERED, GIVEN, SUSPECT = 1, 2, 4
+REDELIVERED, GIVEN, SUSPECT, DELAYED = 1, 2, 4, 8
 """The flags of a durable notification; see `Notify.redelivered`."""
 
 
@@ -172,6 +172,8 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     """Whether the client forwards the readings of another broker, and answers AskProgress."""
     knows_empties: bool = False
     """Whether the client expects the attribute `kittiwake.empty`. Otherwise it is removed from the notifications."""
+    knows_delays: bool = False
+    """Whether the client understands bit 3 of `Notify.redelivered`. Otherwise its login ends the delays of refusals."""
 
     def __repr__(self) -> str:
         """Omit the password, because frames can appear in logs."""
@@ -366,6 +368,8 @@ class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
     """(position, reason) of notifications that become dead letters at once. They are applied before the others."""
     waiting: bytes = b""
     """uint64 positions of notifications that the client refuses now or later. They stop using the receive window."""
+    delays_ms: bytes = b""
+    """Empty, or a uint64 for each of `refused`: how long its redelivery waits in addition to the backoff."""
 
 
 class Unpublish(Frame, frozen=True, array_like=True, tag=10, gc=False):
@@ -682,6 +686,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     For each reason: the notifications, and their counts by subscription number."""
     finds_quantities: bool = False
     """Whether a map without `web.quantities` and `web.limits` may offer the numbers that the devices send."""
+    delays: bool = False
+    """Whether the Settle frame supports `delays_ms`."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):
@@ -792,6 +798,8 @@ class Notify(Frame, frozen=True, array_like=True, tag=69, gc=False):
     """Durable sessions only: a flag byte per notification. Bit 0: possibly delivered before. Bit 1: retained.
 
     Bit 2: it has used half of its `max_deliver` deliveries, so the application should get it without a batch.
+    Bit 3: it was refused on an earlier connection and is not due yet. The client treats it as refused, and gets it
+    again when it is due.
     """
     facts: list[Facts] = []
     """Rule results only: one entry per notification, each of which is then for a single subscription.

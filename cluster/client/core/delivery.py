@@ -36,10 +36,21 @@ from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Claims, Notification, decode_numbers
 from cluster.client.core.positions import Positions
 from cluster.client.core.served import LiveCopies, Served, ServedInContext, ServedPast
-from cluster.client.core.unsettled import QUEUED, RETURNING, End, Unsettled
+from cluster.client.core.unsettled import QUEUED, RETURNING, End, Unsettled, held_back
 from cluster.errors import CodecError, RefusedError
 from cluster.wire.codec import decode
-from cluster.wire.frames import GIVEN, REDELIVERED, SUSPECT, Dropped, Facts, Notify, NotifyPast, NotifyValid, Skipped
+from cluster.wire.frames import (
+    DELAYED,
+    GIVEN,
+    REDELIVERED,
+    SUSPECT,
+    Dropped,
+    Facts,
+    Notify,
+    NotifyPast,
+    NotifyValid,
+    Skipped,
+)
 from cluster.wire.sequences import Watermarks
 
 KEPT_WINDOWS = 4
@@ -578,6 +589,11 @@ class Delivery:
                     ids, inboxes, claims = self._durable_route(key, returning)
                 else:
                     ids, inboxes, claims = routes.get(key) or self._durable_route(key)
+                if (flags & DELAYED or positions.delays) and positions.holds_back(
+                    position, is_flagged=flags & DELAYED > 0
+                ):
+                    inboxes, claims = (), held_back(claims)
+                    self.taken += bool(claims)
                 payload = frame.payload[start:end]
                 notification = Notification(
                     run,

@@ -12,7 +12,7 @@ import msgspec
 
 from cluster.client.core.attributes import Value
 from cluster.client.core.models import decoder_of
-from cluster.client.core.positions import Positions
+from cluster.client.core.positions import Delay, Positions
 from cluster.errors import SessionError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.wire.codec import decode
@@ -251,7 +251,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
         Args:
             delay: How long to wait in addition: seconds, a string such as "5m", or a timedelta. The call itself returns
-                immediately. A reconnect ends the delay.
+                immediately. The broker keeps the delay, also for the next run or group member.
             free_slot: Whether the notification gives up its place in the receive window, so that many refusals do not
                 stop the other notifications. Otherwise, a window that is full of refused ones pauses the deliveries.
 
@@ -262,11 +262,15 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
         delay_s = seconds_of(delay, "delay")
         if not 0 <= delay_s < math.inf:
             raise ValueError(f"delay is {delay}, it must be a finite duration of at least 0")
-        request = self._of_session().refuse_later(self.position, free_slot=free_slot)
-        if delay_s:
-            asyncio.get_running_loop().call_later(delay_s, request)
+        positions = self._of_session()
+        if not delay_s:
+            positions.refuse(self.position, free_slot=free_slot)
+            return
+        loop = asyncio.get_running_loop()
+        if positions.can_delay:
+            positions.refuse_until(self.position, Delay(loop.time, loop.time() + delay_s, free_slot))
         else:
-            request()
+            loop.call_later(delay_s, positions.refuse_later(self.position, free_slot=free_slot))
 
     async def reject(self, reason: str = "") -> None:
         """Make this notification a dead letter now, unless it is already acknowledged.

@@ -15,6 +15,9 @@ rejections before any acknowledgement, because only those can be missing from th
 
 Reports also list each time that an outstanding notification was handed to the application, because only those
 deliveries count towards `max_deliver`. These entries are not repeated, since undercounting is the safe error.
+
+The broker times the delay of a refusal. If the notification returns much too early, the refusal was lost with a
+connection, and the client repeats it.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ import struct
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterable
 from copy import copy
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.wire.codec import encode_frame
@@ -32,6 +35,22 @@ from cluster.wire.frames import REASON_BYTES, Consumed, Settle
 State = Literal["queued", "taken", "refused"]
 REJECTIONS_PER_FRAME = 8
 """Keeps a Settle frame below the smallest frame limit."""
+EARLY_MS = 1000
+"""A refused notification that returns up to this much before its time is due, because clocks differ."""
+MARGIN_MS = 50
+"""Added to a delay, because the broker starts it at its latest tick."""
+
+
+class Delay(NamedTuple):
+    """The delay that the application has requested for a refused notification."""
+
+    clock_s: Callable[[], float]
+    due_s: float
+    frees_slot: bool
+
+    @property
+    def left_ms(self) -> int:
+        return int(min(max(self.due_s - self.clock_s(), 0) * 1000, 1 << 62))
 
 
 class Positions:
@@ -46,6 +65,8 @@ class Positions:
     def __init__(self, *, manual: bool, changed: Callable[[], None] = lambda: None, window: int = 4096) -> None:
         self.can_reject = False
         """Whether the broker supports rejections."""
+        self.can_delay = False
+        """Whether the broker times the delays of refusals. Otherwise the client does, with `refuse_later`."""
         self.manual = manual
         self.offset = 0
         """Added to a position, it orders the notifications of all the sessions that one client has had."""
@@ -64,7 +85,8 @@ class Positions:
         self._unsent_acks: list[int] = []  # those of them that this connection has yet to report
         self._unsent_refusals: list[int] = []
         self._unsent_waiting: list[int] = []  # refused positions whose window slots the broker has yet to free
-        self.delayed_refusals: dict[int, object] = {}  # a token for each refusal that is reported later
+        self.delays: dict[int, Delay] = {}  # of the refused positions, until their copies arrive
+        self._later_refusals: dict[int, object] = {}  # a token for each refusal that is reported later
         self._rejections: deque[tuple[int, str]] = deque(maxlen=window)  # the latest, with their reasons
         self._unsent_rejections: list[tuple[int, str]] = []  # those that are not yet reported on this connection
         self._handed_out: set[int] = set()  # outstanding, and handed to the application since their last arrival
@@ -99,7 +121,7 @@ class Positions:
         self._unsent_acks = sorted(self._acked_ahead)
         self._unsent_refusals.clear()  # the broker redelivers all outstanding notifications anyway
         self._unsent_waiting.clear()
-        self.delayed_refusals.clear()
+        self._later_refusals.clear()
         self._unsent_rejections = list(self._rejections)
 
     def arrived(self, position: int) -> bool:
@@ -163,7 +185,9 @@ class Positions:
         return self.is_pending(position)
 
     def settle_like(self, former: Positions, position: int) -> bool:
-        """Repeat the acknowledgement or rejection of an earlier reader of the session. Return False if it had none."""
+        """Repeat an earlier reader's acknowledgement, rejection or delayed refusal. Return False if it had none."""
+        if position in former.delays:
+            return self._refuse_again(position, former.delays.pop(position))
         if position > former.highest or position in former._outstanding:
             return False
         for rejected, reason in former._rejections:
@@ -187,9 +211,38 @@ class Positions:
             self.settle(position)
         self.changed()
 
-    def refuse(self, position: int) -> None:
+    def refuse(self, position: int, *, free_slot: bool = False) -> None:
         """Request redelivery of a notification, unless it is already acknowledged or refused."""
-        self.refuse_later(position)()
+        self.refuse_later(position, free_slot=free_slot)()
+
+    def refuse_until(self, position: int, delay: Delay) -> None:
+        """Like `refuse`, but the broker delays the redelivery."""
+        if self.is_pending(position):
+            self.delays[position] = delay
+        self.refuse(position, free_slot=delay.frees_slot)
+
+    def holds_back(self, position: int, *, is_flagged: bool) -> bool:
+        """Return whether a copy that has just arrived is not due yet, and if so mark it as refused.
+
+        Args:
+            is_flagged: Whether the broker has flagged the copy as delayed, and so will send another one.
+        """
+        delay = self.delays.pop(position, None)
+        if is_flagged:
+            self._set_state(position, "refused")
+        return is_flagged or (delay is not None and self._refuse_again(position, delay))
+
+    def _refuse_again(self, position: int, delay: Delay) -> bool:
+        """Repeat a refusal that the broker has missed, without counting a delivery. Return False if it is due."""
+        if delay.left_ms <= EARLY_MS or not (self.can_delay and self.is_pending(position)):
+            return False
+        self._set_state(position, "refused")
+        self.delays[position] = delay
+        self._unsent_refusals.append(position)
+        if delay.frees_slot:
+            self._unsent_waiting.append(position)
+        self.changed()
+        return True
 
     def refuse_later(self, position: int, *, free_slot: bool = False) -> Callable[[], None]:
         """Mark a notification as refused, and return a function that requests its redelivery.
@@ -201,14 +254,14 @@ class Positions:
         if self.is_pending(position):
             self._set_state(position, "refused")
             self.hand(position)
-            self.delayed_refusals[position] = token
+            self._later_refusals[position] = token
             if free_slot:
                 self._unsent_waiting.append(position)
             self.changed()
 
         def request() -> None:
-            if self.delayed_refusals.get(position) is token and self.over is None:
-                del self.delayed_refusals[position]
+            if self._later_refusals.get(position) is token and self.over is None:
+                del self._later_refusals[position]
                 self._unsent_refusals.append(position)
                 self.changed()
 
@@ -244,10 +297,11 @@ class Positions:
         self.queued -= state == "queued"
         self._handed_out.discard(position)
         self._unsent_handouts.discard(position)
-        if self.refused or self._requeued or self.delayed_refusals:
+        if self.refused or self._requeued or self._later_refusals:
             self.refused.discard(position)
             self._requeued.pop(position, None)
-            self.delayed_refusals.pop(position, None)
+            self.delays.pop(position, None)
+            self._later_refusals.pop(position, None)
         if is_reported and self._outstanding and position > next(iter(self._outstanding)):  # above `upto`
             self._acked_ahead.add(position)
             self._unsent_acks.append(position)
@@ -275,7 +329,9 @@ class Positions:
         handed, self._unsent_handouts = sorted(self._unsent_handouts), set()
         waiting, self._unsent_waiting = self._unsent_waiting, []
         if singles or refused or handed or waiting:
-            settle = Settle(_column(singles), _column(refused), _column(handed), waiting=_column(waiting))
+            delays = [self.delays[one].left_ms + MARGIN_MS if one in self.delays else 0 for one in refused]
+            delays_ms = _column(delays) if any(delays) else b""
+            settle = Settle(_column(singles), _column(refused), _column(handed), (), _column(waiting), delays_ms)
             frames.append(encode_frame(settle))
         return frames
 

@@ -209,6 +209,7 @@ class ClientProtocol:
                 durable=True,
                 durable_folds=True,
                 reports_handed=True,
+                knows_delays=True,
                 expires_s=self.durable.expires_s,
                 max_deliver=self.durable.max_deliver,
                 session=self._session or 0,
@@ -444,7 +445,7 @@ class ClientProtocol:
             self.sessions += 1
         else:
             self.requests.resumed()
-        positions.can_reject = welcome.rejects
+        positions.can_reject, positions.can_delay = welcome.rejects, welcome.delays
         self.delivery.can_defer_ends = welcome.repeats_ends
         for number, filter, policy in self._stored_filters:
             if not self.requests.knows(number):

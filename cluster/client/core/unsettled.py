@@ -1,10 +1,11 @@
 """Own a durable client's notifications from their arrival until every matching subscription has finished them.
 
-Each matching subscription has a *claim* on a notification, in one of three states:
+Each matching subscription has a *claim* on a notification, in one of four states:
 
     queued      no reader has it; the subscription's inbox lists it
     a reader    that inbox's stream has fetched it, or handed it to the application
     returning   it is being given back to the broker, because the stream is set aside as unread (`unread.py`)
+    delayed     it has arrived before the end of a refusal's delay; no inbox lists it, and a later copy supersedes it
 
     queued     --hand-------> a reader   --finish------> no claim
     a reader   --release----> queued
@@ -31,6 +32,7 @@ from cluster.errors import KittiwakeError
 
 QUEUED: Final = "queued"
 RETURNING: Final = "returning"
+HELD_BACK: Final = "delayed"
 PRUNE_SLACK = 64
 
 
@@ -196,6 +198,11 @@ class Unsettled:
         for place, notification in self.notifications.items():
             if place < end and not reader.numbers.isdisjoint(notification._claims or ()) and _is_owed(notification):
                 yield notification
+
+
+def held_back(claims: Claims) -> Claims:
+    """Return the claims of a new copy that the application must not get."""
+    return _changed(claims, claims, QUEUED, HELD_BACK)
 
 
 def _changed(claims: Claims, numbers: Collection[int], before: object, after: object) -> Claims:

@@ -247,20 +247,15 @@ class Member:
                 self._log_loss(f"partition {reader.number} has exceeded handling_time ({self._options.handling_s:g} s)")
             self._unopened.pop(reader.number, None)
             del self.readers[reader.number], self._draining[reader.number]
-            self._close(reader)
+            reader.close()
             self._released_s[reader.number] = now_s
         elif reader.is_revoked and reader.channel.is_open:
-            self._close(reader)
+            reader.close()
         elif not reader.connection.count and reader.channel.is_open:
             is_at_limit = reader.protocol.byes["too_many"] > 3
             if is_at_limit or now_s - reader.started_s > LEASE_S:  # the next reader has the client's latest addresses
                 code = "too_many" if is_at_limit else "unreachable"
                 reader.connection.stop(ConnectionLostError(reader.connection.trouble, reason_code=code))
-
-    def _close(self, reader: PartitionReader, code: str = "released") -> None:
-        if reader.delivery.positions is not None and reader.delivery.positions.delayed_refusals:
-            self._warn("a partition leaves this member, so the delays of its refused notifications end early")
-        reader.close(code)
 
     def _is_overdue(self, reader: PartitionReader, now_s: float) -> bool:
         """Return whether a draining partition has waited too long. Progress within one batch extends its time."""
@@ -432,7 +427,7 @@ class Member:
         readers, self.readers = self.readers, {}
         for reader in readers.values():
             self._count_drops(reader)
-            self._close(reader, "closed")
+            reader.close("closed")
         self._handed.clear()
         self._turns.clear()
         self._former.clear()

@@ -140,6 +140,7 @@ class SessionFactory:
                 groups=True,
                 interest=True,
                 rejects=True,
+                delays=True,
                 cluster=self._membership.cluster,
                 now_us=self._clock.time_us,
                 decompresses=True,

@@ -9,6 +9,10 @@ the stored queue as redelivered. So until its removal is on disk, it takes a slo
 A notification that is refused repeatedly is retried with exponential backoff. One that the client reports as waiting
 for a retry is *exempt*: it widens the window by its own slot until it is settled. That is limited to one `flow` queue,
 so a client that refuses everything finally applies the same backpressure as one that does not read.
+
+A delay outlasts its connection. The next connection still gets the notification in its turn, but flagged as delayed, so
+that the client holds it back as if it had just refused it. Skipping it instead would break the order on which the first
+window's flags and the client's cumulative acknowledgements rely.
 """
 
 from __future__ import annotations
@@ -32,8 +36,18 @@ RETRY_MS, RETRY_MS_MAX = 100, 60_000
 
 The backoff starts with the second refusal. 20 deliveries take 10 minutes.
 """
+DELAY_MS_MAX = 1 << 48
+"""Keeps the time of a retry within 64 bits. It is thousands of years."""
 SPARED_MAX = 1024
 """The most notifications that the quota spares. Each drop behind them takes time in proportion."""
+
+
+class Retry(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A refused notification's delay, in a form that is valid after a restart and at another connection point."""
+
+    due_ms: int  # Unix time
+    longest_ms: int  # what was left when it was recorded, which bounds the wait if the clock is set back
+    is_exempt: bool
 
 
 class Freed(msgspec.Struct, frozen=True):
@@ -76,6 +90,7 @@ class DeliveryProgress:
         "inherited_upto",
         "is_open",
         "ready",
+        "retries",
         "sent",
         "window",
     )  # fmt: skip
@@ -98,7 +113,9 @@ class DeliveryProgress:
         self.flight: dict[int, int] = NO_DICT
         """The size in bytes of each notification in flight, by position."""
         self.delayed: dict[int, int] = NO_DICT
-        """The retry time in ms of each refused notification in `flight`, by position."""
+        """The retry time in ms of each refused notification in `flight`, or in `ready` after a login, by position."""
+        self.retries: dict[int, Retry] = NO_DICT
+        """The same delays for later connections, by position."""
         self.exempt: dict[int, int] = NO_DICT
         """The size in bytes of each exempt notification, by position."""
         self._exempt_bytes = 0
@@ -259,7 +276,10 @@ class DeliveryProgress:
         return self._spared_upto and bisect(self.ready, self._spared_upto, hi=min(len(self.ready), SPARED_MAX))
 
     def _batch(self, entries: list[OwedNotification]) -> NotifyBatch:
-        return NotifyBatch(entries, [entry.position in self.deliveries for entry in entries])
+        batch = NotifyBatch(entries, [entry.position in self.deliveries for entry in entries])
+        if self.delayed:
+            batch.delayed.extend(at for at, entry in enumerate(entries) if entry.position in self.delayed)
+        return batch
 
     # Acknowledgements and retries -------------------------------------------------------------------------------------
 
@@ -282,15 +302,36 @@ class DeliveryProgress:
         self.flag_redelivery(position)
         self.deliveries[position] += 1
 
-    def refuse(self, position: int, now_ms: int) -> None:
-        """Schedule the retry of a refused notification. The first retry is immediate."""
+    def refuse(self, position: int, now_ms: int, delay_ms: int) -> None:
+        """Schedule the retry of a refused notification, after `delay_ms` and the backoff. The first has no backoff."""
         deliveries = self.deliveries[position]
-        if deliveries <= 1:
-            self.retry(position)
-        else:
-            backoff_ms = RETRY_MS << min(deliveries - 2, 32)
+        if deliveries > 1:
+            delay_ms += min(RETRY_MS << min(deliveries - 2, 32), RETRY_MS_MAX)
+        if delay_ms:
             self.delayed = self.delayed or {}
-            self.delayed[position] = now_ms + min(backoff_ms, RETRY_MS_MAX)
+            self.delayed[position] = now_ms + min(delay_ms, DELAY_MS_MAX)
+        else:
+            self.retry(position)
+
+    def record_delays(self, positions: Iterable[int], now_ms: int, unix_ms: int) -> None:
+        """Record the delays of these refused notifications for later connections."""
+        for position in filter(self.delayed.__contains__, positions):
+            left_ms = self.delayed[position] - now_ms
+            self.retries = self.retries or {}
+            self.retries[position] = Retry(unix_ms + left_ms, left_ms, position in self.exempt)
+
+    def resume_delays(self, now_ms: int, unix_ms: int) -> None:
+        """After `attach`: continue the delays that earlier connections have left."""
+        recorded, self.retries, self.delayed = self.retries, {}, {}
+        for position, retry in recorded.items():
+            if (left_ms := min(retry.due_ms - unix_ms, retry.longest_ms)) > 0:
+                self.delayed[position] = now_ms + left_ms
+                self.retries[position] = Retry(unix_ms + left_ms, left_ms, retry.is_exempt)
+
+    def end_delays(self, positions: Iterable[int]) -> None:
+        for position in positions if self.delayed or self.retries else ():
+            self.delayed.pop(position, None)
+            self.retries.pop(position, None)
 
     def make_exempt(self, positions: Iterable[int]) -> None:
         """Free the window slots of notifications that wait for a retry, once the wider window is on disk."""
@@ -304,6 +345,7 @@ class DeliveryProgress:
                 self._freed_bytes += size
 
     def retry(self, position: int) -> None:
+        self.end_delays([position])
         self._free([position])
         self._refused = self._refused or []
         self._refused.append(position)
@@ -312,6 +354,7 @@ class DeliveryProgress:
         """Stop tracking acknowledged or removed notifications. Their window slots are freed once that is on disk."""
         for position in positions if self.deliveries else ():
             self.deliveries.pop(position, None)
+        self.end_delays(positions)
         for position in filter(self.exempt.__contains__, positions) if self.exempt else ():
             size = self.exempt.pop(position)
             self._exempt_bytes -= size
@@ -326,8 +369,6 @@ class DeliveryProgress:
         self._free(in_flight)
 
     def _free(self, positions: list[int]) -> None:
-        for position in positions if self.delayed else ():
-            self.delayed.pop(position, None)
         self._freed += len(positions)
         self._freed_bytes += sum(map(self.flight.pop, positions))
         self.flight = self.flight or NO_DICT

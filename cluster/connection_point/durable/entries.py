@@ -7,7 +7,7 @@ from operator import attrgetter
 import msgspec
 
 from cluster.wire import columns
-from cluster.wire.frames import GIVEN, REDELIVERED, SUSPECT, Facts, Notify
+from cluster.wire.frames import DELAYED, GIVEN, REDELIVERED, SUSPECT, Facts, Notify
 
 ENTRY_BYTES = 64
 """The approximate bytes per queued notification besides its payload and numbers. A rule's result counts twice."""
@@ -77,6 +77,8 @@ class NotifyBatch(msgspec.Struct, frozen=True):
     """For each notification, whether it is flagged as redelivered."""
     suspects: list[int] = []
     """The indexes of those that have used half of their `max_deliver` deliveries."""
+    delayed: list[int] = []
+    """The indexes of those that were refused on an earlier connection, and are not due yet."""
 
     def __len__(self) -> int:
         return len(self.entries)
@@ -97,6 +99,8 @@ class NotifyBatch(msgspec.Struct, frozen=True):
         flags = [REDELIVERED * again | GIVEN * one.given for again, one in zip(self.again, self.entries, strict=True)]
         for index in self.suspects:
             flags[index] |= SUSPECT
+        for index in self.delayed:
+            flags[index] |= DELAYED
         positions, payload, numbers = self.columns()
         return Notify(
             list(runs),

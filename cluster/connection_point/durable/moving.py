@@ -20,6 +20,7 @@ from cluster.connection_point.durable.state import decode_deliveries, decode_sta
 from cluster.connection_point.queue.deduplication import adopt_marks
 from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.queue.marks import SessionMarks
+from cluster.helpers.empty import NO_DICT
 from cluster.wire import columns
 from cluster.wire.results import PUBLISHER_PREFIX
 
@@ -101,6 +102,7 @@ def take_over(
     queued_here = session.queue.put_before(state.upto, state.next_position, state.settled, entries)
     progress = session.progress
     progress.deliveries = decode_deliveries(deliveries)
+    progress.retries = state.retries or NO_DICT
     progress.has_unsaved_counts = True
     progress.sent = max((state.sent, *progress.deliveries))
     progress.inherited_upto = state.next_position - 1

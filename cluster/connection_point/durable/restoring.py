@@ -73,6 +73,8 @@ def _restore_progress(session: DurableSession, saved: SavedSession, state: Saved
         session.usage.saved_carried = counts.get(CARRIED, 0)  # not a count, but stored among them
         session.usage.carry(session.usage.saved_carried)
         progress.deliveries = {position: count for position, count in counts.items() if position in queue.entries}
+    if state.retries:
+        progress.retries = {position: retry for position, retry in state.retries.items() if position in queue.entries}
     session.settlement.narrow_all(session.redelivered_for)
     # That has settled the notifications of closed subscriptions, but the client may still acknowledge them.
     progress.sent = max((session.state(session.upto).sent, *progress.deliveries))

@@ -434,9 +434,18 @@ class DurableSession(SessionQueue):
         for batch in batches if (counts := self.progress.deliveries) else ():
             half = max(1, self.settlement.max_deliver // 2)
             batch.suspects.extend(at for at, one in enumerate(batch.entries) if counts.get(one.position, 0) >= half)
+            if batch.delayed:
+                delayed = (batch.entries[at].position for at in batch.delayed)
+                self.make_exempt([one for one in delayed if self.progress.retries[one].is_exempt])
         for entry in withheld:
             self.settlement.narrow(entry, b"")
         return batches
+
+    def make_exempt(self, positions: Collection[int]) -> None:
+        """Let notifications that wait for a retry widen the client's window."""
+        if positions:
+            self.progress.make_exempt(positions)
+            self.save()
 
     def consume(self, upto: int) -> bool:
         """Acknowledge all notifications up to position `upto`. Return False if that position was never sent."""
@@ -526,6 +535,7 @@ class DurableSession(SessionQueue):
             shared_matches=residence.shared_matches if is_cut else None,
             expects_reader=self.settlement.reader is Reader.EXPECTED,
             blocks_all=self.settlement.blocks_all,
+            retries=self.progress.retries,
         )
 
     def on_disk(self, receipt: Any) -> None:

@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from enum import Enum, auto
-from itertools import takewhile
+from itertools import takewhile, zip_longest
 
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import OwedNotification
@@ -133,31 +133,41 @@ class Settlement:
                 self.changed()
         return True
 
-    def refuse(self, positions: Iterable[int], wanted: Container[int], now_ms: int) -> bool:
+    def refuse(
+        self, positions: Iterable[int], wanted: Container[int], now_ms: int, delays_ms: Iterable[int] = ()
+    ) -> bool:
         """Schedule the redelivery of notifications that the client has refused, for the subscriptions in `wanted`.
 
-        Returns False if one of the queue positions was never sent.
+        `delays_ms` is empty, or has a delay for each position. Returns False if one of the positions was never sent.
         """
         progress = self._progress
-        for position in positions:
+        for position, delay_ms in zip_longest(positions, delays_ms, fillvalue=0):
             if not progress.may_have_sent(position):
                 return False
             if position not in progress.flight or position in progress.delayed:
                 continue  # already settled or refused, or sent on an earlier connection and due again anyway
             if not self.reports_handed:
                 progress.count_delivery(position)
-            self.flag_or_dead_letter([position])
+            if delay_ms:  # the application may acknowledge it until it is due, so it is no dead letter yet
+                progress.flag_redelivery(position)
+            else:
+                self.flag_or_dead_letter([position])
             if position in self._queue.entries:
                 self._narrow_to(self._queue.entries[position], wanted)  # `purge_closed` skipped it in flight
             if position in self._queue.entries:
-                progress.refuse(position, now_ms)
+                progress.refuse(position, now_ms, delay_ms)
                 self.changed()
         return True
 
     def retry_due(self, now_ms: int) -> None:
         """Retry the refused notifications whose delay is over."""
-        for position in [position for position, due_ms in self._progress.delayed.items() if due_ms <= now_ms]:
-            self._progress.retry(position)
+        progress = self._progress
+        for position in [position for position, due_ms in progress.delayed.items() if due_ms <= now_ms]:
+            self.flag_or_dead_letter([position])
+            if position in progress.flight:
+                progress.retry(position)
+            else:  # it is a dead letter, or this connection has yet to get it
+                progress.end_delays([position])
             self.changed()
 
     def reject(self, rejections: Iterable[tuple[int, str]]) -> bool:

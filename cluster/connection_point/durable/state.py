@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from cluster.connection_point.durable.delivery_progress import Retry
 from cluster.connection_point.durable.losses import Unreported
 from cluster.connection_point.durable.reservations import Given, SavedRange
 from cluster.connection_point.queue.recent_publishers import digest_of
@@ -51,6 +52,7 @@ class SavedState(msgspec.Struct, array_like=True):
     shared_matches: list[Match] | None = None  # with `frozen_to`: `Residence.shared_matches`
     expects_reader: bool = False  # whether the state is `Reader.EXPECTED`
     blocks_all: bool = False  # `Settlement.blocks_all`
+    retries: dict[int, Retry] = {}  # the delays of refused notifications, by queue position
 
     @property
     def recent_digests(self) -> bytes | None:

@@ -190,6 +190,11 @@ class DurableSessions:
             max_deliver=hello.max_deliver,
             reports_handed=hello.reports_handed,
         )
+        if durable.progress.retries and hello.knows_delays:
+            durable.progress.resume_delays(self._clock.now_ms, self._clock.time_us // 1000)
+            self._retrying[durable.number] = durable
+        else:
+            durable.progress.end_delays(list(durable.progress.retries))
         self._rule_runner.send_failures(session, session.rule_subscriptions)
         session.greeting = (resumed, listed)
         self._journal.then(partial(self.greet, session))
@@ -289,23 +294,24 @@ class DurableSessions:
         durable = session.durable
         if durable is None:
             raise Refusal("malformed", "Settle in a session that is not durable")
-        packed = frame.acknowledged, frame.handed, frame.refused, frame.waiting
+        packed = frame.acknowledged, frame.handed, frame.refused, frame.waiting, frame.delays_ms
         if any(len(column) % 8 for column in packed):
             raise Refusal("malformed", "the columns of Settle are not of uint64")
-        acknowledged, handed, refused, waiting = (columns.unpack(columns.UINT64, column) for column in packed)
-        if waiting:
-            durable.progress.make_exempt(waiting)
-            durable.save()
+        acknowledged, handed, refused, waiting, delays_ms = (columns.unpack(columns.UINT64, one) for one in packed)
+        if len(delays_ms) not in (0, len(refused)):
+            raise Refusal("malformed", "Settle has another number of delays than of refusals")
+        durable.make_exempt(waiting)
         now_ms = self._clock.now_ms
         # An MQTT client acknowledges each message by itself, where the SDK sends batches.
         if not (
             durable.settlement.reject(frame.rejected)
             and durable.acknowledge(acknowledged, can_wait=session.publications.is_mqtt)
             and durable.settlement.count_handed(handed)
-            and durable.settlement.refuse(refused, durable.redelivered_for, now_ms)
+            and durable.settlement.refuse(refused, durable.redelivered_for, now_ms, delays_ms)
         ):
             raise Refusal("malformed", "Settle names a position that was never sent")
         if durable.progress.delayed:
+            durable.progress.record_delays(refused, now_ms, self._clock.time_us // 1000)
             self._retrying[durable.number] = durable
         if not (handed or refused):  # an empty frame reports progress on other queues; reading alone is no progress
             durable.settlement.waited_ms = 0

@@ -24,6 +24,7 @@ def check_positions(positions: Positions) -> None:
     assert list(positions._outstanding) == sorted(positions._outstanding)
     assert positions.queued == list(positions._outstanding.values()).count("queued")
     assert positions.refused == {one for one, state in positions._outstanding.items() if state == "refused"}
+    assert positions.delays.keys() <= positions.refused
     assert all(one <= positions.highest for one in positions._acked_ahead)
     assert positions._unsent_handouts | positions._handed_out <= positions._outstanding.keys()
     assert not positions._acked_ahead & positions._outstanding.keys()
@@ -97,7 +98,8 @@ def _check_progress(progress: DeliveryProgress) -> None:
     queue = progress._queue
     assert all(position in queue.entries for position in progress.flight)
     assert all(position in queue.entries for position in progress.deliveries)
-    assert progress.delayed.keys() <= progress.flight.keys()
+    assert progress.delayed.keys() <= {*progress.flight, *progress.ready}
+    assert progress.retries.keys() <= progress.deliveries.keys()
     assert progress.exempt.keys() <= queue.entries.keys()
     assert len(progress.flight) <= min(progress._used, progress.window) + len(progress.exempt)
     assert all(position <= queue.stored for position in progress.flight), "sent and not stored"

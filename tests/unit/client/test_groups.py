@@ -521,14 +521,3 @@ async def test_a_member_that_lowers_the_expiry_is_warned_and_logged(caplog, monk
             await stream.close()
         assert caplog.text.count("lowers `expires` for the whole group, from 604800 s to 60 s") == count
         assert ["has lowered the expiry of group billing" in line for line in logged] == [True] * count
-
-
-@pytest.mark.parametrize("delay_s", [0, 120])
-@simulated
-async def test_a_member_warns_if_it_ends_the_delay_of_a_refusal(caplog, delay_s):
-    async with LocalCluster() as local:
-        _, stream = await join(local)
-        await publish(local, [1])
-        await (await anext(stream)).refuse(delay_s)
-        await stream.close()
-        assert ("refused notifications end early" in caplog.text) == bool(delay_s)

@@ -103,11 +103,11 @@ async def test_a_crash_flags_everything_that_the_wider_window_has_sent():
         stream = await client.subscribe("n >= 0")
         await publish(local, range(20))
         for one in await drain(stream):
-            await one.refuse(3600, free_slot=True)
+            await one.refuse(10, free_slot=True)
         assert numbers(await drain(stream)) == [4, 5, 6, 7]
         crash(local, HOME)
         client._connection.stop(ConnectionLostError("killed"))
-        await asyncio.sleep(3)
+        await asyncio.sleep(10)
         async with durable(local) as client:
             again = await drain(await client.subscribe("n >= 0"))
             assert numbers(one for one in again if one.redelivered) == list(range(8))

@@ -407,7 +407,7 @@ async def test_a_reconnect_keeps_what_a_paused_stream_has_refused(retry: str, ma
         subscription = await lab.subscribe("n >= 0")
         inbox = subscription._inbox
         await lab.publish_many({"n": n} for n in range(4))
-        await (await anext(subscription)).refuse(delay=1 if retry == "before the cut" else 3600)
+        await (await anext(subscription)).refuse(delay=1 if retry == "before the cut" else 20)
         await until(lambda: inbox.aside and not inbox.is_returning)
         await asyncio.sleep(2)
         cut(cluster, lab)
@@ -415,7 +415,7 @@ async def test_a_reconnect_keeps_what_a_paused_stream_has_refused(retry: str, ma
             with mock.patch.object(Delivery, "given_back"):
                 await asyncio.sleep(2)
             cut(cluster, lab)
-        await asyncio.sleep(2)
+        await asyncio.sleep(20)
         got = []
         while len(got) < 3 or subscription._queue:
             got.append((one := await anext(subscription)).attributes["n"])
