@@ -121,6 +121,8 @@ class Role(Settings, frozen=True, omit_defaults=True):
     may always do so.
     persistent_policy: The slow-consumer policy of the users' persistent MQTT sessions, from their next login:
     `drop_oldest` or `block`. null uses `mqtt.persistent_policy`.
+    share_within: Whose clients form one `$share` group: those of the `role`, such as workers with a login each, or
+    those of one `user`, such as a customer. null means `role`, with a warning if the users may be customers.
     """
 
     set: dict[str, Value] = msgspec.field(default_factory=dict)
@@ -133,6 +135,7 @@ class Role(Settings, frozen=True, omit_defaults=True):
     interest: Literal["none", "wanted", "filter"] = "wanted"
     acknowledge: bool = False
     persistent_policy: Literal["drop_oldest", "block"] | None = None
+    share_within: Literal["role", "user"] | None = None
 
     @property
     def user_attributes(self) -> list[str]:

@@ -26,7 +26,7 @@ from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.normal import NOTHING, NormalForm
 from cluster.language.normalise import normal_form
 from cluster.language.printer import literal_text, text_of
-from cluster.language.tree import EVERYTHING, Tree, all_of, any_of, comparison
+from cluster.language.tree import EVERYTHING, Membership, Tree, all_of, any_of, comparison, walk
 from cluster.mqtt.payloads import PayloadReader
 from cluster.users.document import UNLIMITED, Role, UsersDocument
 from cluster.users.names import INTERNAL_USER, prefix_of
@@ -85,7 +85,7 @@ class Permission:
         *("_given", "_markers", "receive_form", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
         *("_scope", "attributes", "carries", "client", "defines", "names_conditions", "past", "results"),
         *("identity", "interest", "publish_form", "set_values", "unrestricted_publish", "unrestricted_receive", "user"),
-        *("_template", "acknowledges", "persistent_policy"),
+        *("_template", "acknowledges", "persistent_policy", "_share_within"),
     )
 
     def __init__(
@@ -116,6 +116,7 @@ class Permission:
         self.carries = given.carry
         self.past = given.past
         self.persistent_policy = given.persistent_policy
+        self._share_within = given.share_within
         self.interest, self.publish_form, self.set_values = given.interest, publish, values
         self.defines = given.define
         self.acknowledges = given.acknowledge or given.define != NONE
@@ -138,7 +139,12 @@ class Permission:
 
     @property
     def group_scope(self) -> str:
-        """What users need in common to share a `$share` group: the role, and the attributes that its `receive` uses."""
+        """What clients need in common to share a `$share` group.
+
+        That is the role, and either the user (`share_within`) or the attributes that the role's `receive` uses.
+        """
+        if self._share_within == "user":
+            return f"{self.role}\0{self.user!r}"
         used = [(name, self.attributes.get(name)) for name in sorted(attributes_in(strings_in(self._template)))]
         return f"{self.role}\0{used!r}" if used else self.role
 
@@ -309,7 +315,7 @@ def attribute_warnings(document: UsersDocument) -> list[str]:
 
 
 def role_warnings(roles: Mapping[str, Role]) -> list[str]:
-    """Return warnings about gateways that can publish on each other's topics, and about too wide grants of results."""
+    """Return warnings about users that can interfere with each other, and about too wide grants of results."""
     warnings = []
     for name, role in roles.items():
         has_own_topics = any(one.startswith(f"{USER}/") for one in strings_in(role.receive))
@@ -317,6 +323,12 @@ def role_warnings(roles: Mapping[str, Role]) -> list[str]:
             warnings.append(
                 f"roles.{name}.publish lets each gateway replace the readings of the others, and command their "
                 f"devices. To restrict it: publish: '{OWN_TOPICS}', and give each gateway its user's name as `prefix`"
+            )
+        if role.share_within is None and mixes_own_and_common(role.receive):
+            warnings.append(
+                f"roles.{name}.receive gives each user its own messages and common ones. Users that choose the same "
+                f"`$share` group each get only a part of the common ones. If they are customers, set "
+                f"`share_within: user`. If they work together, or use no `$share`, set `share_within: role`"
             )
         # Skip condition names that contain the placeholder, because those conditions are each user's own.
         _, form, _ = _of_user(role.receive, USER, CLIENT, unfilled(role.receive))
@@ -329,6 +341,17 @@ def role_warnings(roles: Mapping[str, Role]) -> list[str]:
                 f"that is intended: (condition == {first} and exists {SCOPE_ATTRIBUTE})"
             )
     return warnings
+
+
+def mixes_own_and_common(receive: str) -> bool:
+    """Return whether only `{user}` tells a filter's users apart, and some messages match for all of them."""
+    if USER not in receive or attributes_in(strings_in(receive)):
+        return False
+    lists = (node.values for node, _ in walk(tree_of(receive) or EVERYTHING) if isinstance(node, Membership))
+    if any({USER in str(value) for value in values} == {True, False} for values in lists):
+        return True
+    common = receive.replace(USER, "{user.none}").replace(CLIENT, "{user.none}")  # a missing attribute grants nothing
+    return bool(_of_user(common, USER, CLIENT, NO_ATTRIBUTES)[1])
 
 
 def _shortened(text: str) -> str:

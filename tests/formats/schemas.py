@@ -157,7 +157,9 @@ def formats():
     outbox += describe_types(state=OutboxState, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
     outbox += describe_types(summaries=Page)
     # Earlier releases ignore the last fields of a session's and the coordinator's state, so each is a format too.
-    state, drop_totals, shared_matches, expects_reader, blocks_all = describe_types(state=SavedState)[0].rsplit("\n", 4)
+    last = SavedState.__struct_fields__.index("retries")
+    state, retries = re.split(rf"\n(?=  {last}\?)", describe_types(state=SavedState)[0])
+    state, drop_totals, shared_matches, expects_reader, blocks_all = state.rsplit("\n", 4)
     sessions += [state, *describe_types(notification=StoredNotification, filter=NormalForm, rule=RuleStatus)]
     sessions += describe_types(birth=SavedBirth, cut=DivisionCut)
     output = describe_columns(schema.SCHEMA) + describe_types(manifest=manifest.Line, write_ahead=write_ahead.Record)
@@ -171,9 +173,10 @@ def formats():
     ]
     state, deleted_sessions, map_quantities, exclusions = describe_types(state=StoredState)[0].rsplit("\n", 3)
     operation, users, memory = describe_types(operation=Operation, users=UsersDocument, autoscaler=Memory)
-    # This key of a role is stored only while the users file has it, which an earlier release refuses anyway.
+    # These keys of a role are stored only while the users file has them, which an earlier release refuses anyway.
     (role_policy,) = re.findall(r"\n +persistent_policy\?: none \| one of \[.*?\]", users)
-    coordinator += [state, operation, users.replace(role_policy, ""), memory]
+    (share_within,) = re.findall(r"\n +share_within\?: none \| one of \[.*?\]", users)
+    coordinator += [state, operation, users.replace(role_policy, "").replace(share_within, ""), memory]
     coordinator += [f"{other.name}: format {other.number}" for other in others]
     scripts = postgres_sessions.SCHEMA, postgres_coordinator.TABLES, lease.TABLES, store_disk.TABLES
     tables = [" ".join(statement.split()) for script in scripts for statement in script.split(";") if statement.strip()]
@@ -189,6 +192,8 @@ def formats():
         Format("shared-matches", 1, [shared_matches.strip()]),
         Format("expected-readers", 1, [expects_reader.strip()]),
         Format("blocking-sessions", 1, [blocks_all.strip(), role_policy.strip()]),
+        Format("refusal-delays", 1, [retries.strip()]),
+        Format("share-within", 1, [share_within.strip()]),
         Format("deleted-sessions", 1, [deleted_sessions.strip()]),
         Format("map-quantities", 1, [map_quantities.strip()]),
         Format("exclusions", 1, [exclusions.strip()]),

@@ -254,7 +254,7 @@ def test_a_granted_result_has_no_reading_behind_it_that_the_role_may_not_see():
     ],
 )
 def test_a_role_that_grants_a_condition_without_its_restriction_is_warned_about(receive, warns):
-    assert len(role_warnings({"r": Role(receive=receive)})) == warns
+    assert len(role_warnings({"r": Role(receive=receive, share_within="role")})) == warns
 
 
 @simulated
