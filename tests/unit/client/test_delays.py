@@ -9,6 +9,7 @@ from cluster.client.core import protocol
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.testing import LocalCluster
 from cluster.wire.codec import encode_frame
+from cluster.wire.frames import Settle
 from tests.support.cluster.durable import HOME, durable
 from tests.support.cluster.faults import crash, cut, machine_of
 from tests.support.conversation import simulated
@@ -213,3 +214,13 @@ async def test_the_client_times_the_delay_for_an_earlier_broker():
         await (await anext(stream)).refuse(5)
         assert not await drain(stream, 4)
         assert numbers(await drain(stream, 2)) == [0]
+
+
+@simulated
+async def test_delays_that_do_not_fit_the_refusals_end_the_connection():
+    async with LocalCluster() as local:
+        client, _ = await open_stream(local)
+        client._protocol.send(Settle(b"", b"", delays_ms=bytes(8)))
+        client._channel.flush()
+        await asyncio.sleep(1)
+        assert client._protocol.byes["malformed"] == 1
