@@ -33,10 +33,14 @@ AHEAD_S: Final = 3_600  # by default, a timestamp that is further in the future 
 COUNTER_MAX: Final = 10**8
 """A smaller number in `time` is an uptime, a duration or the time of an unset clock, and no timestamp."""
 YEAR_1_S: Final = -62_135_596_800
+ARCHIVE_S: Final = (YEAR_1_S + COUNTER_MAX, -86_400)
+"""The valid times before COUNTER_MAX. The others are from an unset clock, which counts from the year 1 or 1970."""
 YEAR_1900_S: Final = -2_208_988_800
-ARCHIVES_S: Final = ((YEAR_1_S + COUNTER_MAX, YEAR_1900_S - 3 * 86_400), (YEAR_1900_S + COUNTER_MAX, -86_400))
-"""The valid times before COUNTER_MAX. The others are from an unset clock, which counts from the year 1, from 1970, or
-from about 1900, as in NTP, C's `struct tm` and OLE."""
+UNSET_1900_S: Final = (YEAR_1900_S - 3 * 86_400, YEAR_1900_S + 2 * 86_400)
+"""The first day, in any zone, of an unset clock that counts from about 1900, as in NTP, C's `struct tm` and OLE.
+
+Its later days cannot be distinguished from those of an archive. Neither end is included, and a PLAIN_DAY is no clock's.
+"""
 
 _DAY = r"\d{4}[-/.]\d\d?[-/.]\d\d?|\d{8}"
 _CLOCK = r"\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?|\d{6}(?:[.,]\d+)?|\d{4}|\d\d"
@@ -48,6 +52,7 @@ TEXT_TIME: Final = rf"(?i)\s*((?:{_DAY})(?:[ T_/:-](?:{_CLOCK})(?:{_ZONE})?)?|[1
 Each of their own parsers accepts more. A date such as 02/03/2026 is ambiguous, and so is a zone's name such as CST.
 """
 _TEXT_TIME = re.compile(TEXT_TIME, re.ASCII)
+PLAIN_DAY: Final = rf"\s*(?:{_DAY})\s*"
 
 
 def first_accepted_s(attributes: Mapping[str, Any], accepted_s: float) -> float | None:
@@ -58,6 +63,11 @@ def first_accepted_s(attributes: Mapping[str, Any], accepted_s: float) -> float 
     stamps = attributes.get(EDGE_TIME), attributes.get(ORIGIN_TIME) if ORIGIN_CLUSTER in attributes else None
     usable = [one for one in stamps if (type(one) is float or type(one) is int) and one >= EARLIEST]
     return min(accepted_s, *usable) if usable else None
+
+
+def _is_unset_1900(timestamp: object, device_s: float) -> bool:
+    is_day = isinstance(timestamp, str) and re.fullmatch(PLAIN_DAY, timestamp)
+    return UNSET_1900_S[0] < device_s < UNSET_1900_S[1] and not is_day
 
 
 def reading_time_s(
@@ -76,7 +86,7 @@ def reading_time_s(
         device_s = seconds_at(timestamp)
         if device_s is not None and (
             COUNTER_MAX <= device_s <= accepted_s + ahead_s
-            or any(first <= device_s <= last for first, last in ARCHIVES_S)
+            or (ARCHIVE_S[0] <= device_s <= ARCHIVE_S[1] and not _is_unset_1900(timestamp, device_s))
         ):
             return device_s
     sent_s = first_accepted_s(attributes, accepted_s) or accepted_s

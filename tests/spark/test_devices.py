@@ -31,7 +31,7 @@ def test_unset_clocks_and_a_quantity_that_names_nothing(spark, tmp_path):
     unset = "1970-01-01T00:00:03", "1970-01-01T00:00:03+01:00", "1971/2/1 9:00", "0001-01-01T00:00:00Z"
     unset += "1900-01-01T00:00:03Z", "1899-12-30 00:00:00"
     times = dict.fromkeys(unset, ACCEPTED_S) | {"1960-01-01T00:00:00Z": -315_619_200, "1975-01-01": 157_766_400}
-    times["1890-01-01"] = -2_524_521_600
+    times |= {"1890-01-01": -2_524_521_600, "1900-01-01": -2_208_988_800, "1900-01-03 07:00": -2_208_790_800}
     given = [{"time": one, "a": 1} for one in times]
     given += [{"quantity": "b", "a": 1} | more for more in ({}, {"b": 2}, {"b": "unavailable"})]
     expected = [*(("a", one) for one in times.values()), ("a", ACCEPTED_S), ("b", ACCEPTED_S)]

@@ -16,13 +16,15 @@ from pyspark.sql import functions as F
 
 from cluster.helpers.timestamps import EARLIEST
 from cluster.payloads.reading_time import (
-    ARCHIVES_S,
+    ARCHIVE_S,
     COUNTER_MAX,
     EDGE_TIME,
     OFFSET_MAX_S,
     ORIGIN_TIME,
+    PLAIN_DAY,
     TEXT_TIME,
     TIME_OFFSET,
+    UNSET_1900_S,
 )
 from cluster.readings.reading import MADRID_COLUMNS as MADRID_COLUMNS
 from cluster.readings.reading import ReadingColumns as ReadingColumns
@@ -89,9 +91,10 @@ def own_time(columns: ReadingColumns) -> Column:
     integer, real = F.col("integers")[columns.time], F.col("numbers")[columns.time]
     micros = F.coalesce(_micros(integer), _micros(F.coalesce(real, unix_number)), F.when(unix_number.isNull(), parsed))
     usual = usual_time(number(F.lit(columns.time)), F.col("strings")[columns.time])
-    is_valid = micros.between(COUNTER_MAX * 10**6, YEAR_9999_US)
-    for first_s, last_s in ARCHIVES_S:
-        is_valid |= micros.between(first_s * 10**6, last_s * 10**6)
+    is_day = F.coalesce(time_text.rlike(rf"\A{PLAIN_DAY}\z"), F.lit(False))
+    is_unset = micros.between(UNSET_1900_S[0] * 10**6 + 1, UNSET_1900_S[1] * 10**6 - 1) & ~is_day
+    is_archived = micros.between(*(one * 10**6 for one in ARCHIVE_S)) & ~is_unset
+    is_valid = micros.between(COUNTER_MAX * 10**6, YEAR_9999_US) | is_archived
     return F.coalesce(usual, F.timestamp_micros(F.when(is_valid, micros)))
 
 

@@ -19,3 +19,11 @@ def test_sinks_and_the_map_agree(attributes, age_s):
 @pytest.mark.parametrize("time", ["1970-01-01T00:00:03Z", "1900-01-01T00:00:03Z", "1899-12-30 00:00", -2_208_988_800])
 def test_an_unset_clock_dates_no_reading(time):
     assert time_of(notification(time_us=NOW * 10**6, time=time)) == NOW
+
+
+@pytest.mark.parametrize(
+    ("time", "days"),
+    [("1900-01-01", 0), ("18991230", -2), ("1900-01-03T00:00Z", 2), ("1901-01-01 12:00", 365.5), (-2_177_452_800, 365)],
+)
+def test_an_archive_from_1900_keeps_its_dates(time, days):
+    assert time_of(notification(time_us=NOW * 10**6, time=time)) == -2_208_988_800 + days * 86_400
