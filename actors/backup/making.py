@@ -144,7 +144,7 @@ def _add_erasures(archive: ArchiveWriter, config: Config, notes: list[str]) -> N
         from cluster.output.disk import open_disk
 
         lake = open_disk(settings_of(config).to)
-        requests = {name: lake.read(f"{ERASED}/{name}") for name in lake.names(ERASED) if name[0].isdigit()}
+        requests = {name: lake.read(f"{ERASED}/{name}") for name in lake.names(ERASED) if name[0].isalnum()}
     except (OSError, ValueError, ImportError) as error:  # this must not cost the night's backup
         notes.append(f"the record of erased devices was left out, so erase them again after a restore: {error}")
         return

@@ -153,11 +153,12 @@ def rebuild(name: str, config_path: str | None, discard_history: bool, cancel: b
     \b
     kittiwake pipeline rebuild air
     """
-    from actors.pipeline.places import log_of, own_lake, settings_of
+    from actors.pipeline.owning import OwnTables
+    from actors.pipeline.places import log_of, settings_of
     from cluster.spark.pipeline.rebuilding import request_rebuild
 
     config = chosen_config(config_path)
-    own_lake(config)
+    OwnTables(config).check(name)
     request_rebuild(log_of(config), settings_of(config), name, discard_history=discard_history, cancel=cancel)
     if cancel:
         click.echo(f"table {name} is no longer to be rebuilt")
@@ -181,7 +182,9 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
     \b
     kittiwake pipeline erase anna
     """
-    from actors.pipeline.places import own_lake, settings_of
+    from actors.pipeline.owning import OwnTables
+    from actors.pipeline.places import settings_of
+    from actors.startup.owners import foreign_tables
     from cluster.spark.pipeline import delta, erasing, state
     from cluster.spark.retention import RETENTIONS
 
@@ -190,14 +193,16 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
     key_names, *other_keys = [keys] if keys else {one.keys for one in settings.tables.values()}
     if other_keys or not device:
         raise CommandFailure("the tables have different keys; choose one with --key" if device else "DEVICE is empty")
-    lake = own_lake(config)
-    request = erasing.request_erasure(lake, state.Erasure(device, key_names, time.time_ns() // 1000))
+    own = OwnTables(config)
+    lake, erasure = own.lake, state.Erasure(device, key_names, time.time_ns() // 1000)
+    request = erasing.request_erasure(lake, erasure, spared=foreign_tables(config, lake))
     click.echo(f"erasing {device}; after Ctrl-C, run this command again", err=True)
     open_table = partial(delta.Table, lake)
     copies = []  # the places where the device's data may remain, for the final message
     unhandled = {folder for folder in lake.names("") if folder[0] not in "_."}  # the tables not erased so far
     for name in settings.tables:
         try:
+            own.check(name)
             _finish(config, name)
             aggregates = erasing.aggregates_of(open_table, name)
             family = [
@@ -236,6 +241,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
 def _finish(config: Config, name: str) -> TableStatus:
     """Wait until a table has finished its tasks and has caught up. Run the rounds here if no pipeline does."""
     from actors.pipeline.loader import describe, without_token
+    from actors.pipeline.owning import OwnTables
     from actors.pipeline.places import log_of, settings_of, table_statuses
     from cluster.spark.pipeline import rounds
 
@@ -272,7 +278,8 @@ def _finish(config: Config, name: str) -> TableStatus:
                 spark = session(f"kittiwake-{config.name}", master=settings.spark)
             except Exception as failure:  # its message may quote a token
                 raise CommandFailure(describe(failure)) from None
-            local_pipeline = rounds.Pipeline(spark, log_of(config), settings_of(config), partial(click.echo, err=True))
+            permitted = OwnTables(config).permitted().settings
+            local_pipeline = rounds.Pipeline(spark, log_of(config), permitted, partial(click.echo, err=True))
         if error := local_pipeline.run_round()[0].error:
             raise CommandFailure(without_token(error))
 

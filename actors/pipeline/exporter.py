@@ -13,11 +13,13 @@ from collections.abc import Callable
 from typing import Literal
 
 from actors.pipeline.loader import RETRY_S, describe
-from actors.pipeline.places import own_lake
+from actors.pipeline.places import settings_of
+from actors.startup.owners import take_table
 from cluster.config import Config
 from cluster.config.pipeline import aggregate_name
 from cluster.health.pipeline_status import ExportStatus
 from cluster.helpers.failure_policy import FailurePolicy
+from cluster.output.disk import open_disk
 
 CHECK_S = 30.0
 """Interval between exports without new rows, which repair a database that was restored from a backup."""
@@ -33,6 +35,7 @@ class Exporter:
         self.due = threading.Event()
         self._to = to
         self._send: Callable[[str], None] | None = None
+        self._taken: set[str] = set()  # the aggregates that are known to be this cluster's
         self._waiting: dict[str, tuple[float, str]] = {}
         """For each table that is being sent or has failed: since when, and the error."""
 
@@ -62,6 +65,9 @@ class Exporter:
     def _export(self, name: str) -> bool:
         since_s, former = self._waiting.setdefault(name, (time.monotonic(), ""))
         try:
+            if name not in self._taken:
+                take_table(self.config, open_disk(settings_of(self.config).to), name.rpartition("_")[0])
+                self._taken.add(name)
             self._send = self._send or self._open()
             self._send(name)
         except Exception as error:  # also those of deltalake and pyarrow, which have no common base class
@@ -73,7 +79,6 @@ class Exporter:
         return True
 
     def _open(self) -> Callable[[str], None]:
-        own_lake(self.config)
         if self._to == "postgres":
             from actors.pipeline.postgres import PostgresCopy
 

@@ -9,7 +9,8 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from actors.pipeline.places import log_of, own_lake, s3_keys, settings_of, table_statuses
+from actors.pipeline.owning import OwnTables
+from actors.pipeline.places import log_of, s3_keys, settings_of, table_statuses
 from actors.process.extras import EXTRA_OF, missing_extra
 from cluster.config import Config
 from cluster.errors import KittiwakeError
@@ -66,11 +67,11 @@ class Loader:
         spark = None
         while True:
             try:
-                if spark is None:
-                    own_lake(self.config)
+                config = self.config
+                own = OwnTables(config)
                 self._report.tables = table_statuses(self.config)  # the lag is known even if Spark does not start
                 spark = spark or self._start_spark()
-                self._run_rounds(spark)
+                self._run_rounds(spark, config, own)
             except Exception as error:  # Spark, Py4J, deltalake and pyarrow have no common base class
                 if (text := describe(error)) != self._report.error:
                     log.warning("cannot run: %s", text)
@@ -91,17 +92,21 @@ class Loader:
         # In the driver and in each executor, Hadoop's S3 client keeps its first keys until the JVM ends.
         return s3_keys(self.config) == self._keys and _is_working(spark)
 
-    def _run_rounds(self, spark: SparkSession) -> None:
-        """Run rounds until the configuration is replaced."""
+    def _run_rounds(self, spark: SparkSession, config: Config, own: OwnTables) -> None:
+        """Run rounds until the configuration is replaced, or another cluster's retention begins or ends."""
         from cluster.spark.pipeline.rounds import Pipeline
 
-        config, settings = self.config, settings_of(self.config)
+        settings, _ = own.permitted()
+        refused = [TableStatus(name=name, error=reason) for name, reason in own.refused.items()]
         pipeline = Pipeline(spark, log_of(config), settings, self._step, retention_age_s=config.output.retention_age_s)
         self._report.state, self._report.error = "running", ""
-        while config is self.config:
+        while config is self.config and (permitted := own.permitted()).settings == settings:
+            for name in permitted.held.keys() - self._report.held.keys():
+                log.warning("table %s: expired data are kept: %s", name, permitted.held[name])
+            self._report.held = permitted.held
             begun_s = time.monotonic()
             statuses = pipeline.run_round()
-            self._record(statuses, begun_s)
+            self._record(statuses + refused, begun_s)
             failed = [one for one in statuses if one.error]
             if failed and not self._is_usable(spark):
                 raise KittiwakeError(f"the Spark session is lost: {failed[0].error}")

@@ -15,9 +15,7 @@ from cluster.errors import ConfigError
 from cluster.health.pipeline_status import TableStatus
 
 if TYPE_CHECKING:
-    from cluster.output.disk import LocalDisk
     from cluster.output.reader import Log
-    from cluster.output.remote_disk import RemoteDisk
 
 
 def settings_of(config: Config) -> PipelineSettings:
@@ -30,16 +28,6 @@ def settings_of(config: Config) -> PipelineSettings:
         return pipeline
     s3 = {"endpoint_override": pipeline.endpoint, "region": pipeline.region}
     return replace(pipeline, to=with_parameters(pipeline.to, s3 | {"credentials_file": pipeline.credentials_file}))
-
-
-def own_lake(config: Config) -> LocalDisk | RemoteDisk:
-    """Open the lake in order to change it. Raises ForeignDataError if it is another cluster's, or OSError."""
-    from actors.startup.owners import take_lake
-    from cluster.output.disk import open_disk
-
-    lake = open_disk(settings_of(config).to)
-    take_lake(config, lake)
-    return lake
 
 
 def log_of(config: Config) -> Log:

@@ -1,15 +1,18 @@
-"""Records which cluster owns a data directory, a matched output and a lake, and keeps other clusters out of them.
+"""Records which cluster owns a data directory, a matched output and a table, and keeps other clusters out of them.
 
     owner.json               in the data directory; with a store also a document there
     _kittiwake/owner.json    in the matched output
-    _owner/owner.json        in the lake
+    _owner/TABLE/owner.json  in the lake, whose tables may belong to different clusters
+    _owner/owner.json        written by 0.25 for the whole lake. Its owner replaces it with the records of its tables
 
 Data without a readable record are adopted. A name cannot distinguish a renamed cluster from a second one, and an id
 cannot distinguish a moved cluster from a copy. So the check is whether the recorded owner *is still there*:
 
 * A data directory is another's while that cluster runs in it, or while its configuration file still names it.
-* An output or a lake belongs to an id, which stays with the data directory or the store, also in a backup and after
+* An output or a table belongs to an id, which stays with the data directory or the store, also in a backup and after
   `--fresh`. A copy with another name gets a new id. A copy with the same name may continue for a stopped original.
+
+An original on another machine cannot be seen, so `cluster/output/leases.py` protects it from its successor's retention.
 """
 
 from __future__ import annotations
@@ -28,16 +31,20 @@ from msgspec.structs import replace
 from actors.process.logs import account
 from actors.startup.run_files import is_process, running_at
 from cluster.config import Config, load_config
+from cluster.config.pipeline import aggregate_name
 from cluster.config.sections import DATA_FILE
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import replace_file
 
 if TYPE_CHECKING:
     from cluster.output.disk import Disk
+    from cluster.output.leases import Leases
 
 log = logging.getLogger("kittiwake")
 OWNER_FILE = "owner.json"
 LAKE_FOLDER = "_owner"
+OUTPUT_LIMITS = ("retention_age_s", "retention_bytes", "budget_bytes")
+TABLE_LIMITS = ("rows_retention_s", "aggregates_retention_s")
 
 
 class ForeignDataError(KittiwakeError):
@@ -146,9 +153,66 @@ def take_output(config: Config) -> None:
         _take_output(config, _with_store(config, _local_owner(config, None)))
 
 
-def take_lake(config: Config, lake: Disk) -> None:
-    """Record the cluster as the owner of its pipeline's tables. Raises ForeignDataError, OSError or StoreError."""
-    _take(lake, LAKE_FOLDER, _with_store(config, _local_owner(config, None)), config, "pipeline.to")
+def output_leases(config: Config, disk: Disk) -> Leases | None:
+    """Return the leases of a started cluster's output, unless that is in its data directory. Raises StoreError."""
+    from cluster.output.manifest import FOLDER
+
+    if _is_inside(disk, config):
+        return None
+    if config.store.url is None:
+        owner = recorded_owner(config.directory)
+    else:
+        from actors.storage.shared_store import read_document
+
+        stored = read_document(config, OWNER_FILE)
+        owner = msgspec.json.decode(stored, type=Owner) if stored else None
+    return _leases(disk, FOLDER, owner or Owner(config.name), config.output, OUTPUT_LIMITS)
+
+
+def rival_host(config: Config, disk: Disk) -> str | None:
+    """Return the machine of a cluster that has taken the output since this one started. Raises OSError."""
+    from cluster.output.manifest import FOLDER
+
+    if config.store.url is not None or _is_inside(disk, config):  # with a store, the output may be unreachable
+        return None
+    own, found = recorded_owner(config.directory), _read(disk, FOLDER)
+    return found.host if own and found and (own.id, own.host) != (found.id, found.host) else None
+
+
+def take_table(config: Config, lake: Disk, name: str) -> Leases | None:
+    """Record the cluster as the owner of a configured table, and return its leases as `output_leases` does.
+
+    Raises ForeignDataError, OSError or StoreError.
+    """
+    assert config.pipeline is not None
+    owner, table = _with_store(config, _local_owner(config, None)), config.pipeline.tables[name]
+    if owner.id and (whole := _read(lake, LAKE_FOLDER)) and not _is_foreign(lake, whole, owner, config):
+        for one in config.pipeline.tables.keys() - set(lake.names(LAKE_FOLDER)):
+            _write(lake, f"{LAKE_FOLDER}/{one}", whole)
+        lake.remove(f"{LAKE_FOLDER}/{OWNER_FILE}")
+    # Another cluster's table may have the name of these aggregates. The other derived names are reserved.
+    names = [name, *(aggregate_name(name, period) for period in table.every if period not in ("1h", "1d"))]
+    for one in names:
+        _check_table(lake, one, owner, config)
+    former, *_ = [_take(lake, f"{LAKE_FOLDER}/{one}", owner, config) for one in names]
+    if _is_inside(lake, config):
+        return None
+    leases = _leases(lake, f"{LAKE_FOLDER}/{name}", owner, table, TABLE_LIMITS)
+    if owner.id:
+        leases.begin(former.host if former and former.id != owner.id else None)
+    return leases
+
+
+def foreign_tables(config: Config, lake: Disk) -> list[str]:
+    """Return the lake's tables that belong to other clusters.
+
+    Raises:
+        ForeignDataError: Another cluster has recorded the whole lake, so its release may not spare single tables.
+    """
+    owner = _with_store(config, _local_owner(config, None))
+    _check(lake, LAKE_FOLDER, owner, config, str(lake), "pipeline.to")
+    records = {name: _read(lake, f"{LAKE_FOLDER}/{name}") for name in lake.names(LAKE_FOLDER) if name.isidentifier()}
+    return [name for name, found in records.items() if found and _is_foreign(lake, found, owner, config)]
 
 
 def import_owner(_copy: Path, config: Config) -> list[str]:
@@ -212,7 +276,12 @@ def _take_output(config: Config, owner: Owner) -> None:
                 f"{disk} is the matched output of cluster {name!r}, which has a store: "
                 "use a configuration with its name and store.url, or choose another output.path"
             )
-        _take(disk, FOLDER, owner, config, "output.path")
+        _check(disk, FOLDER, owner, config, str(disk), "output.path")
+        former, local = _take(disk, FOLDER, owner, config), recorded_owner(config.directory)
+        if owner.id and not _is_inside(disk, config):
+            is_copy = config.store.url is None and local is not None and local.inode != owner.inode
+            former_host = former.host if former and (former.id != owner.id or is_copy) else None
+            _leases(disk, FOLDER, owner, config.output, OUTPUT_LIMITS).begin(former_host)
     except OSError as error:
         if config.store.url is None:
             raise OutputError(error.strerror or str(error), file=f"output.path {config.output.path}") from error
@@ -220,35 +289,65 @@ def _take_output(config: Config, owner: Owner) -> None:
         log.warning("cannot check the owner of output.path: %s", error)
 
 
-def _take(disk: Disk, folder: str, owner: Owner, config: Config, setting: str) -> None:
-    from cluster.output.disk import LocalDisk, write_whole
+def _leases(disk: Disk, folder: str, owner: Owner, settings: object, limits: tuple[str, ...]) -> Leases:
+    from cluster.output.leases import Leases
 
-    path, found = f"{folder}/{OWNER_FILE}", None
-    owner = replace(owner, inode=0, file=None, file_directory=None)
-    with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
-        found = msgspec.json.decode(disk.read(path), type=Owner)
-    is_inside = isinstance(disk, LocalDisk) and disk.root.resolve().is_relative_to(config.directory.resolve())
-    if found is not None and not is_inside and not _continues(owner, found):
+    key = owner.id and f"{owner.id}-{owner.inode}"  # a copy of the data directory has the same id
+    return Leases(disk, folder, key, {name: getattr(settings, name) for name in limits})
+
+
+def _check_table(lake: Disk, name: str, owner: Owner, config: Config) -> None:
+    folder = f"{LAKE_FOLDER}/{name}"
+    if _read(lake, folder) is None and lake.names(name):
+        folder = LAKE_FOLDER
+    _check(lake, folder, owner, config, f"table {name} in {lake}", "pipeline.to, or another name for the table")
+
+
+def _check(disk: Disk, folder: str, owner: Owner, config: Config, subject: str, setting: str) -> None:
+    """Raise ForeignDataError if the record in `folder` is another cluster's."""
+    if (found := _read(disk, folder)) is not None and _is_foreign(disk, found, owner, config):
         place = f"{found.directory} on {found.host}" if found.directory else found.host
         raise ForeignDataError(
-            f"{disk} belongs to cluster {found.name!r}, with data in {place}: choose another {setting}. "
-            f"If that cluster will never run again, delete {path} there"
+            f"{subject} belongs to cluster {found.name!r}, with data in {place}: choose another {setting}. "
+            f"If that cluster will never run again, delete {folder}/{OWNER_FILE} there"
         )
-    if found == owner or not owner.id:
-        return
-    if found is not None and found.id != owner.id and not is_inside:
-        log.warning(
-            "%s was written by a cluster %r with other data, on %s; continuing it", disk, found.name, found.host
-        )
-    if isinstance(disk, LocalDisk):  # `write_whole` loads pyarrow, which the launcher does without
-        (disk.root / folder).mkdir(mode=0o700, parents=True, exist_ok=True)
-        replace_file(disk.root / path, msgspec.json.encode(owner), mode=0o644, keeps_owner=True)
-    else:
-        write_whole(disk, folder, OWNER_FILE, msgspec.json.encode(owner))
+
+
+def _take(disk: Disk, folder: str, owner: Owner, config: Config) -> Owner | None:
+    """Record the owner in a folder that has passed `_check`, and return the former record."""
+    found, owner = _read(disk, folder), replace(owner, inode=0, file=None, file_directory=None)
+    if found != owner and owner.id:
+        if found is not None and found.id != owner.id and not _is_inside(disk, config):
+            text = "%s was written by a cluster %r with other data, on %s; continuing it"
+            log.warning(text, disk, found.name, found.host)
+        _write(disk, folder, owner)
+    return found
+
+
+def _read(disk: Disk, folder: str) -> Owner | None:
+    with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
+        return msgspec.json.decode(disk.read(f"{folder}/{OWNER_FILE}"), type=Owner)
+    return None
+
+
+def _write(disk: Disk, folder: str, owner: Owner) -> None:
+    from cluster.output.disk import write_shared
+
+    write_shared(disk, folder, OWNER_FILE, msgspec.json.encode(owner))
+
+
+def _is_inside(disk: Disk, config: Config) -> bool:
+    from cluster.output.disk import LocalDisk
+
+    return isinstance(disk, LocalDisk) and disk.root.resolve().is_relative_to(config.directory.resolve())
+
+
+def _is_foreign(disk: Disk, found: Owner, owner: Owner, config: Config) -> bool:
+    return not _is_inside(disk, config) and not _continues(owner, found)
 
 
 def _continues(owner: Owner, found: Owner) -> bool:
-    """Return whether `owner` is the cluster that an output or a lake records as `found`, or its successor."""
+    """Return whether `owner` is the cluster that an output or a table records as `found`, or its successor."""
     has_name = owner.name == found.name
     if _is_elsewhere(found, owner):
         original = Path(found.directory)

@@ -37,6 +37,7 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from actors.process.logs import timestamp
+from actors.startup.owners import output_leases, rival_host
 from actors.storage.commit_records import CommitRecord, delete_records, open_record, read_record, recorded_files
 from actors.storage.damage import report_damage, withdraw_reports
 from actors.storage.database import Fenced, StoreError
@@ -47,6 +48,7 @@ from cluster.config import Config
 from cluster.config.sections import RETENTION_HOLD_S
 from cluster.exit_point.matched import owed_part
 from cluster.exit_point.release_clock import ReleaseClock
+from cluster.health.verdict import SHARED
 from cluster.helpers.clock import SteadyClock
 from cluster.helpers.files import identity_of
 from cluster.helpers.quantities import plural, size_text
@@ -75,6 +77,7 @@ from cluster.output.adopting import left_behind
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
 from cluster.output.identity import log_ids
+from cluster.output.leases import Leases
 from cluster.output.loss_guard import announce_loss
 from cluster.output.manifest import DAMAGED, STORE_MARKER, Claim, read_newest, slots_in
 from cluster.output.rows import Row, table_of
@@ -103,7 +106,7 @@ log = logging.getLogger("kittiwake")
 _malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc only; each CDLL creates a class
 
 
-def tidy_settings(config: Config) -> TidySettings:
+def tidy_settings(config: Config, leases: Leases | None = None) -> TidySettings:
     output = config.output
     return TidySettings(
         output.compact_below_bytes,
@@ -113,6 +116,7 @@ def tidy_settings(config: Config) -> TidySettings:
         output.grace_s,
         budget_bytes=output.budget_bytes,
         hold_s=RETENTION_HOLD_S if output.implausible_retention else 0,
+        leases=leases,
     )
 
 
@@ -168,10 +172,15 @@ class OutputWriter:
         try:
             retry = partial(commits.retry, closing=self._closing)
             ids = log_ids(local) if self._scrubber else []  # before the writer replaces a missing ID
-            self._log = self._storage.take_over(slot, claim, tidy_settings(config), retry)
+            self._leases = retry(partial(output_leases, config, self._storage.disk))
+            self._log = self._storage.take_over(slot, claim, tidy_settings(config, self._leases), retry)
             self._writer = self._log.writer
             self._writer.keep_payloads(config.output.payloads)
             self._check_folder(ids)
+            if (host := rival_host(config, self._storage.disk)) is not None:
+                text = f"is also written by a cluster on {host}, so {SHARED}"
+                report_damage(self._directory, str(self._storage.disk), text)
+                self._writer.log.record_drop(time.time_ns() // 1000)
         except BaseException:
             self._storage.close()
             raise
@@ -584,8 +593,12 @@ class OutputWriter:
     def _tidy(self) -> None:
         tidying = self._writer.tidying
         known, merged, notice = set(tidying.skipped), tidying.merged, tidying.budget_notice
-        has_expired = bool(tidying.first_expired)
+        has_expired, was_held = bool(tidying.first_expired), bool(tidying.held_bytes)
         tidying.step(self._retention_time_s())
+        if self._leases is not None:
+            self._leases.renew()
+        if tidying.held_bytes and not was_held:
+            log.warning("matched output of slot %d: expired rows are kept: %s", self._writer.slot, tidying.held_reason)
         if (expired := tidying.first_expired) and not has_expired:
             rows, size = plural(sum(one.rows for one in expired), "row"), size_text(sum(one.bytes for one in expired))
             until = timestamp(max(one.time_last_us for one in expired) / 1e6)
@@ -608,6 +621,7 @@ class OutputWriter:
         is_full = self._is_disk_full or (self._is_unreachable and backlog_bytes >= self._config.backlog_bytes)
         stale_epoch = self._release_clock.stale_epoch(time.time_ns() // 1000)
         state = OutputState(*sealed, self._errors, is_full, pending, self._is_unreachable, backlog_bytes, stale_epoch)
+        state = state._replace(held_bytes=writer.tidying.held_bytes)
         if state != self._state:
             self._state = state
             self._emit(state)

@@ -60,6 +60,7 @@ class Written:
             "output_disk_full": int(state.full),
             "output_pending_rows": state.pending,
             "output_pending_bytes": state.pending_bytes,
+            "output_held_bytes": state.held_bytes,
             "output_storage_unavailable": int(state.is_unreachable),
         }
 

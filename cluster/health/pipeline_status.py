@@ -65,6 +65,8 @@ class PipelineReport(msgspec.Struct, kw_only=True):
     """The time since the last step or round has ended, or if it is down, since its last report."""
     failing_s: dict[str, float] = {}
     """For each table whose last round has failed, how long its rounds have been failing."""
+    held: dict[str, str] = {}
+    """For each table that keeps its rows longer than configured, the reason."""
     tables: list[TableStatus] = []
     exports: list[ExportStatus] = []
     round_at_s: float = 0.0

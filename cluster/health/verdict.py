@@ -18,7 +18,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from cluster.health.pipeline_status import PipelineReport
-from cluster.helpers.quantities import duration_text
+from cluster.helpers.quantities import duration_text, size_text
 from cluster.helpers.timestamps import iso_text
 
 STALL_S = 60.0
@@ -44,6 +44,7 @@ SKIPPED_GAUGE = "condition_skipped:"
 USED_GAUGE = "condition_used:"
 """Followed by a condition's name, the key that is present once the condition has used a reading."""
 RECOVERED, REBUILT = "all its rows were recovered", "it has been rebuilt; `kittiwake output verify` lists any gaps"
+SHARED = "both lose rows until one of them has another output.path"
 """The endings of the damage reports for which a restore would only lose data."""
 BACKLOG_GAUGES = ("has_backlog", "gap_from_us", "gap_until_us")
 """Followed by `:` and a sink's client id, what a connection point reports about that sink's backlog in the output."""
@@ -422,7 +423,7 @@ def damage_fault(report: object, description: str = "") -> Fault:
     """Return the verdict on a damaged file, given the path of its report (`actors/storage/damage.py`)."""
     text = description or f"{report} was damaged, and data may be lost (the log has the details)"
     remedy = "copy the file from a backup" if ".parquet." in str(report) else "use `kittiwake restore` with a backup"
-    advice = "then" if text.endswith((RECOVERED, REBUILT)) else f"then {remedy}, or accept the loss and"
+    advice = "then" if text.endswith((RECOVERED, REBUILT, SHARED)) else f"then {remedy}, or accept the loss and"
     if not description or "disk space" in description:  # an open database may have the only copy of its rows
         advice = "if it is full, free space before any restart; then restore a backup if data were lost, or"
     return Fault("broker", "storage", "lost", text, f"check the storage; {advice} delete {report}*")
@@ -438,7 +439,24 @@ def warnings_in(status: Mapping[str, Any]) -> list[Fault]:
     if "warnings" in status:
         return msgspec.convert(status["warnings"], list[Fault])
     limits = limit_findings(status, are_faults=False)
-    return file_warnings(status) + store_warnings(status) + limits + _skip_warnings(status) + _sink_warnings(status)
+    others = _skip_warnings(status) + _sink_warnings(status) + _retention_warnings(status)
+    return file_warnings(status) + store_warnings(status) + limits + others
+
+
+def _retention_warnings(status: Mapping[str, Any]) -> list[Fault]:
+    advice = "if that cluster is a second one, give it another pipeline.to"
+    warnings = [
+        Fault("pipeline", name, "problem", f"table {name} keeps its data beyond their retention: {reason}", advice)
+        for name, reason in (status.get("pipeline") or {}).get("held", {}).items()
+    ]
+    if held := sum(row.get("counters", {}).get("output_held_bytes", 0) for row in status.get("members", [])):
+        text = (
+            f"the matched output keeps {size_text(held)} beyond its retention, because another cluster has written "
+            "there, may still run, and may keep its rows longer"
+        )
+        advice = "the log names its machine and the file that ends this; give a second cluster another output.path"
+        warnings.append(Fault("broker", "output", "problem", text, advice))
+    return warnings
 
 
 def store_warnings(status: Mapping[str, Any]) -> list[Fault]:

@@ -253,6 +253,8 @@ class OutputState(NamedTuple):
     pending_bytes: int = 0
     """The size of the write-ahead files."""
     stale_epoch: int = 0  # see `ReleaseClock.stale_epoch`
+    held_bytes: int = 0
+    """The size of the expired segments that another cluster's retention keeps."""
 
 
 class OutputSealed(NamedTuple):

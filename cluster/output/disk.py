@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 from urllib.parse import unquote
 
-from cluster.helpers.files import sync_file, sync_folder
+from cluster.helpers.files import replace_file, sync_file, sync_folder
 
 if TYPE_CHECKING:
     from cluster.output.remote_disk import RemoteDisk
@@ -237,6 +237,15 @@ def write_whole(disk: Disk, folder: str, name: str, data: bytes) -> None:
         file.close()
     disk.rename(aside, f"{folder}/{name}")
     disk.sync_folder(folder)
+
+
+def write_shared(disk: Disk, folder: str, name: str, data: bytes) -> None:
+    """Like `write_whole`, for a file that several processes and accounts write. A local disk needs no pyarrow."""
+    if isinstance(disk, LocalDisk):
+        (disk.root / folder).mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_file(disk.root / folder / name, data, mode=0o644, keeps_owner=True)
+    else:
+        write_whole(disk, folder, name, data)
 
 
 def local_folder(place: str) -> Path | None:

@@ -24,6 +24,7 @@ import pyarrow as pa
 from cluster.output.continuity import segment_named
 from cluster.output.decoding import measure, read_batches
 from cluster.output.errors import ObjectStorageError, OutputError
+from cluster.output.leases import Leases
 from cluster.output.manifest import Change, Manifest, Segment, read_newest
 from cluster.output.slot_log import SlotLog
 
@@ -48,8 +49,8 @@ class TidySettings:
 
     below_bytes: int = 8 << 20  # a smaller file counts as small
     to_bytes: int = 64 << 20  # the maximum total size of the files that are merged into one
-    age_s: int | None = None
-    bytes: int | None = None
+    age_s: float | None = None
+    bytes: float | None = None
     grace_s: float = 60.0  # how long a replaced file stays readable
     memory_bytes: int = 256 << 20
     """Segments are merged until their decoded size reaches this."""
@@ -59,6 +60,8 @@ class TidySettings:
     """Like `bytes`, but it never deletes a segment with rows that a release without this limit has written."""
     hold_s: float = 0
     """For this long after the writer's first step, nothing expires from a log whose oldest segment is not recent."""
+    leases: Leases | None = None
+    """The retention of other clusters that write to this log."""
 
     def expired(self, manifest: Manifest, now_s: float, also: Callable[[Segment, int], bool]) -> Iterator[Segment]:
         """Yield the segments that retention deletes. `also` is a further test, given the log's remaining bytes."""
@@ -69,6 +72,27 @@ class TidySettings:
                 return
             yield one
             total -= one.bytes
+
+    def agreed(self, manifest: Manifest, now_s: float, expired: list[Segment]) -> tuple[list[Segment], str]:
+        """Return those of `expired` that every other cluster would delete too, and why the rest is held."""
+        reason = ""
+        if self.leases is not None and expired:
+            for path, lease in self.leases.others(now_s).items():
+                if len(theirs := _expired_by(lease.limits, manifest, now_s)) < len(expired):
+                    expired, reason = theirs, self.leases.describe(path, lease)
+        return expired, reason
+
+
+def _expired_by(limits: dict[str, float], manifest: Manifest, now_s: float) -> list[Segment]:
+    def exceeds_budget(oldest: Segment, total: int) -> bool:
+        return total > limits.get("budget_bytes", total) and not _is_inherited(oldest, manifest)
+
+    settings = TidySettings(age_s=limits.get("retention_age_s"), bytes=limits.get("retention_bytes"))
+    return list(settings.expired(manifest, now_s, exceeds_budget))
+
+
+def _is_inherited(segment: Segment, manifest: Manifest) -> bool:
+    return segment.first < (manifest.inherited or 0)
 
 
 class _UnreadableError(Exception):
@@ -94,6 +118,8 @@ class Tidying:
         """What the budget did when it was last exceeded, for the operator."""
         self.first_expired: list[Segment] = []
         """What this writer's retention deleted the first time, for the operator."""
+        self.held_bytes, self.held_reason = 0, ""
+        """The size of the expired segments that stay for another cluster, and the explanation for the operator."""
         self._held_until_s: float | None = None
 
     def step(self, now_s: float, *, everything: bool = False) -> bool:
@@ -175,7 +201,9 @@ class Tidying:
 
     def _expire(self, now_s: float, *, is_disk_full: bool = False) -> bool:
         manifest = self._log.manifest
-        expired = list(self._settings.expired(manifest, now_s, self._exceeds_budget))
+        due = list(self._settings.expired(manifest, now_s, self._exceeds_budget))
+        expired, self.held_reason = self._settings.agreed(manifest, now_s, due)
+        self.held_bytes = sum(one.bytes for one in due[len(expired) :])
         if self._held_until_s is None:
             self._held_until_s = now_s + self._settings.hold_s
         is_held = self._settings.hold_s and now_s < self._held_until_s and not is_disk_full
@@ -196,7 +224,7 @@ class Tidying:
         budget = self._settings.budget_bytes
         if budget is None or total <= budget:
             return False
-        is_inherited = oldest.first < (self._log.manifest.inherited or 0)
+        is_inherited = _is_inherited(oldest, self._log.manifest)
         self.budget_notice = f"the log has reached output.budget_bytes ({budget / 2**30:.3g} GiB); " + (
             "it keeps growing until the rows from before the upgrade expire; output.retention_bytes would delete them"
             if is_inherited

@@ -205,6 +205,16 @@ def test_the_command_reports_only_an_error_of_a_later_round(lake, monkeypatch):
 
 
 @pytest.mark.slow
+def test_an_erasure_spares_the_tables_of_another_cluster(lake):
+    lake.publish({"station": "anna", "x": 1})
+    lake.start(air=TableSettings(), theirs=TableSettings())
+    settled(lake)
+    request_erasure(open_disk(lake.to), Erasure("anna", ("station",), NOON_US + 9), spared=["theirs"])
+    settled(lake)
+    assert (values(lake), values(lake, "theirs")) == ([], [1])
+
+
+@pytest.mark.slow
 def test_rows_expire_and_their_aggregates_stay_until_the_device_is_erased(lake):
     lake.publish(*({"station": "a", "x": x, "time": NOON_S - 5 * 86_400} for x in (1, 200)), {"station": "b", "x": 2})
     table = replace(AIR, rows_retention_s=time.time() - NOON_S + 86_400)

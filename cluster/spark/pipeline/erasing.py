@@ -3,6 +3,8 @@
 Each request is a file beside the tables, so that it also reaches a table that is stopped, emptied or created later.
 It covers the readings accepted up to its `until_us`. Data files with such readings are rewritten without them. All of
 the device's aggregates are deleted, and those of its later readings are then computed again.
+
+An empty file `TABLE-REQUEST` beside the request exempts a table, which belongs to another cluster.
 """
 
 from __future__ import annotations
@@ -31,15 +33,19 @@ from cluster.spark.storage import SparkStorage
 _STORED_ROW = f"{KEPT}row"  # a column that carries the table's row unchanged through `restored`
 
 
-def request_erasure(lake: Disk, erasure: Erasure) -> str:
+def request_erasure(lake: Disk, erasure: Erasure, *, spared: Iterable[str] = ()) -> str:
     """Store a request, and return the name under which each table's state lists it once it is done."""
     name = f"{erasure.until_us}-{secrets.token_hex(4)}.json"
+    for table in spared:
+        write_whole(lake, ERASED, f"{table}-{name}", b"")
     write_whole(lake, ERASED, name, msgspec.json.encode(erasure))
     return name
 
 
 def pending_erasures(table: Table) -> list[str]:
-    return [name for name in table.lake.names(ERASED) if name[0].isdigit() and name not in table.state.erased]
+    names = table.lake.names(ERASED)
+    pending = [name for name in names if name[0].isdigit() and name not in table.state.erased]
+    return [name for name in pending if f"{table.name}-{name}" not in names]
 
 
 def without_erased(rows: DataFrame, state: State) -> DataFrame:

@@ -7,15 +7,24 @@ import json
 import shutil
 import subprocess
 import tempfile
+import uuid
 
 import pytest
 
-from actors.pipeline.places import own_lake
+from actors.pipeline.owning import OwnTables
 from actors.process.logs import account
+from actors.startup.owners import ForeignDataError
+from actors.storage.output_storage import output_location
 from bench.common.brokers import KITTIWAKE
+from bench.common.servers import unused_port
 from cluster.config import load_config
+from cluster.output.disk import open_disk, write_whole
+from cluster.output.manifest import Claim
+from cluster.output.reader import open_log
+from cluster.output.slot_log import SlotLog
 from tests.support.brokers.edge_commands import write
 from tests.support.clients.cli import kittiwake
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.full
 
@@ -168,7 +177,7 @@ def test_a_second_file_neither_stops_nor_erases_nor_edits_the_cluster_in_its_dir
 def test_a_copy_keeps_out_of_the_output_and_the_lake_and_the_original_is_renamed_and_moved(tmp_path):
     shared = {"output": {"path": f"file://{tmp_path}/log"}, "pipeline": {"to": f"{tmp_path}/lake", "supervised": False}}
     with edge(live := configured(tmp_path / "live", **shared)):
-        own_lake(load_config(live))  # as the pipeline's process does
+        OwnTables(load_config(live))  # as the pipeline's process does
         subprocess.run(["cp", "-a", tmp_path / "live", tmp_path / "trial"], check=True)
         assert "belongs to cluster 'live'" in refusal(str(tmp_path / "trial/edge.yaml"))
     before = contents(tmp_path / "log") | contents(tmp_path / "lake")
@@ -181,8 +190,59 @@ def test_a_copy_keeps_out_of_the_output_and_the_lake_and_the_original_is_renamed
     log = start_log(city := configured(tmp_path / "city", **shared))
     assert "starting cluster 'city'" in log
     assert "continues with the data of 'live'" in log
-    own_lake(load_config(city))
+    OwnTables(load_config(city))
     assert "belongs to cluster 'city'" in refusal(trial)
+
+
+@pytest.mark.slow
+def test_two_clusters_with_one_bucket(tmp_path, s3):
+    place = f"s3://{s3.bucket}/{uuid.uuid4().hex}"
+    output = {"path": f"{place}/log", "endpoint": s3.endpoint, "all": True, "segment_age_s": 0.2}
+    pipeline = {"to": f"{place}/lake", "endpoint": s3.endpoint, "supervised": False}
+    port = unused_port()
+    live = configured(tmp_path / "live", output=output, pipeline=pipeline, client_port={"port": port})
+    location = output_location(load_config(live))
+
+    def rows():
+        return sum(one.rows for one in open_log(location).segments())
+
+    with edge(live):
+        OwnTables(load_config(live))
+        url = f"kittiwake://127.0.0.1:{port}"
+        assert kittiwake("pub", "--url", url, '{"x": 1}', '{"x": 2}').exit_code == 0
+        wait_for(lambda: rows() == 2, "the rows are not in the bucket")
+        trial = configured(tmp_path / "trial", output=output | {"retention_age_s": 1}, pipeline=pipeline)
+        assert "belongs to cluster 'live'" in refusal(trial)
+    with pytest.raises(ForeignDataError, match=r"table readings in s3:.* belongs to cluster 'live'"):
+        OwnTables(load_config(trial))
+    trial = configured(tmp_path / "trial", output={"path": "output"}, pipeline=pipeline | {"tables": {"water": {}}})
+    assert not OwnTables(load_config(trial)).refused
+
+    # The same name and path on another machine
+    disk = open_disk(location)
+    record = json.loads(disk.read("_kittiwake/owner.json")) | {"host": "elsewhere"}
+    write_whole(disk, "_kittiwake", "owner.json", json.dumps(record).encode())
+    (lease,) = (name for name in disk.names("_kittiwake") if name.startswith("retention-"))
+    shutil.rmtree(tmp_path / "live")
+    twin = configured(tmp_path / "live", output=output | {"retention_age_s": 1})
+    with open(tmp_path / "log", "w") as log, edge(twin, log=log):
+        wait_for(lambda: "beyond its retention" in kittiwake("status", "--config", twin).stdout, "nothing is held")
+        assert (kittiwake("status", "--config", twin).exit_code, rows()) == (0, 2)
+    assert f"until you delete {place}/log/_kittiwake/{lease}" in (tmp_path / "log").read_text()
+    disk.remove(f"_kittiwake/{lease}")
+    with edge(twin):
+        wait_for(lambda: not rows(), "the rows do not expire")
+
+
+def test_a_running_cluster_is_unhealthy_once_another_machine_has_taken_its_output(tmp_path):
+    port, output = unused_port(), {"path": f"file://{tmp_path}/log", "all": True, "segment_age_s": 0.2}
+    with edge(live := configured(tmp_path / "live", output=output, client_port={"port": port})):
+        record = tmp_path / "log/_kittiwake/owner.json"
+        record.write_text(json.dumps(json.loads(record.read_text()) | {"host": "elsewhere", "id": "00"}))
+        SlotLog(open_disk(tmp_path / "log"), 0, Claim("another run"))
+        kittiwake("pub", "--url", f"kittiwake://127.0.0.1:{port}", '{"x": 1}')
+        wait_for(lambda: "a cluster on elsewhere" in kittiwake("status", "--config", live).stdout, "no report")
+        assert kittiwake("status", "--config", live).exit_code == 1
 
 
 def test_changes_name_their_cluster_on_stderr(tmp_path):

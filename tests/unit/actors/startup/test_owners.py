@@ -5,16 +5,19 @@ from __future__ import annotations
 import json
 import shutil
 import socket
+import time
 
 import pytest
 
 from actors.backup.making import make_backup
 from actors.backup.restoring import restore_backup
 from actors.pipeline.loader import Loader
-from actors.pipeline.places import own_lake
-from actors.startup.owners import ForeignDataError, recorded_owner, take_data, take_output
+from actors.pipeline.owning import OwnTables
+from actors.startup.owners import ForeignDataError, foreign_tables, recorded_owner, take_data, take_output
 from actors.storage.store import CoordinatorStore
 from cluster.config import config_from, load_config
+from cluster.health.verdict import warnings_in
+from cluster.output.leases import LEASE_S
 from tests.support.clients.cli import kittiwake
 
 
@@ -22,16 +25,17 @@ from tests.support.clients.cli import kittiwake
 def start(tmp_path):
     """Return a function that writes a configuration with the one shared output and lake, and takes its data."""
 
-    def take(file, name, directory="data", *, fresh=False, shares=True):
+    def take(file, name, directory="data", *, fresh=False, shares=True, tables=None):
         path = tmp_path / file
         shared = {"output": {"path": f"file://{tmp_path}/log"}, "pipeline": {"to": f"{tmp_path}/lake"}}
+        shared["pipeline"] |= {"tables": tables} if tables else {}
         path.parent.mkdir(exist_ok=True)
         path.write_text(json.dumps({"name": name, "data_directory": directory} | (shared if shares else {})))
         config = load_config(path)
         config.directory.mkdir(exist_ok=True)
         take_data(config, str(path), fresh=fresh)
         if shares:
-            own_lake(config)
+            OwnTables(config)
         return config
 
     return take
@@ -160,3 +164,58 @@ def test_a_command_without_a_file_names_the_owner_of_the_default_directory(start
     assert "cluster 'live', data in" in kittiwake("user", "add", "ana", "--role", "operator").stderr
     with pytest.raises(ForeignDataError):
         take_data(load_config(None), None)
+
+
+def lake_user(tmp_path, name, **tables):
+    """Return the configuration of a started cluster that has its own output, and these tables in the shared lake."""
+    pipeline = {"to": f"{tmp_path}/lake", "tables": tables}
+    config = config_from(
+        {"name": name, "data_directory": str(tmp_path / name), "output": {"path": "output"}, "pipeline": pipeline}
+    )
+    config.directory.mkdir(exist_ok=True)
+    take_data(config, None)
+    return config
+
+
+def test_clusters_share_a_lake_but_no_table(tmp_path):
+    OwnTables(north := lake_user(tmp_path, "north", air={"every": ["15m"]}))
+    south = OwnTables(lake_user(tmp_path, "south", air={}, air_15m={}, water={}))
+    assert list(south.permitted().settings.tables) == ["water"]
+    with pytest.raises(ForeignDataError, match=r"table air in .* belongs to cluster 'north'.*_owner/air/owner.json"):
+        south.check("air")
+    assert foreign_tables(north, south.lake) == ["water"]
+
+
+def test_the_record_of_a_whole_lake_covers_only_its_tables_until_its_owner_replaces_it(tmp_path):
+    OwnTables(north := lake_user(tmp_path, "north", air={}))
+    records = tmp_path / "lake/_owner"
+    (records / "air/owner.json").rename(records / "owner.json")  # as 0.25 leaves it
+    shutil.rmtree(records / "air")
+    for table in ("air", "soil"):
+        (tmp_path / "lake" / table / "_delta_log").mkdir(parents=True)
+    south = lake_user(tmp_path, "south", air={}, soil={}, water={})
+    own = OwnTables(south)
+    assert list(own.refused) == ["air", "soil"]
+    with pytest.raises(ForeignDataError):
+        foreign_tables(south, own.lake)
+    OwnTables(north)
+    assert (list(OwnTables(south).refused), foreign_tables(south, own.lake)) == (["air"], ["air"])
+
+
+def test_a_table_keeps_the_longest_retention_of_the_clusters_that_may_still_run(start, monkeypatch):
+    live = start("live/a.yaml", "live", tables={"air": {"rows_retention_s": "30d"}})
+    shutil.rmtree(live.directory)
+    monkeypatch.setattr(socket, "gethostname", lambda: "second")
+    short = {"rows_retention_s": "1h", "aggregates_retention_s": "1h"}
+    own = OwnTables(start("live/a.yaml", "live", tables={"air": short}))
+
+    def retention():
+        table = own.permitted().settings.tables["air"]
+        return table.rows_retention_s, table.aggregates_retention_s
+
+    assert retention() == (30 * 86_400, None)
+    (warning,) = warnings_in({"pipeline": {"held": own.permitted().held}})
+    assert "table air keeps its data beyond their retention: a cluster on" in warning.text
+    later_s = time.time() + LEASE_S
+    monkeypatch.setattr(time, "time", lambda: later_s)
+    assert (retention(), own.permitted().held) == ((3600, 3600), {})
