@@ -12,7 +12,8 @@ cannot distinguish a moved cluster from a copy. So the check is whether the reco
 * An output or a table belongs to an id, which stays with the data directory or the store, also in a backup and after
   `--fresh`. A copy with another name gets a new id. A copy with the same name may continue for a stopped original.
 
-An original on another machine cannot be seen, so `cluster/output/leases.py` protects it from its successor's retention.
+An original on another machine is seen only through the output. `cluster/output/leases.py` finds out whether it runs,
+and otherwise protects it from its successor's retention.
 """
 
 from __future__ import annotations
@@ -277,11 +278,17 @@ def _take_output(config: Config, owner: Owner) -> None:
                 "use a configuration with its name and store.url, or choose another output.path"
             )
         _check(disk, FOLDER, owner, config, str(disk), "output.path")
+        leases = _leases(disk, FOLDER, owner, config.output, OUTPUT_LIMITS)
+        has_lease, found = owner.id and not _is_inside(disk, config), _read(disk, FOLDER)
+        if has_lease and found and found.directory and found.host != owner.host and (host := leases.probe()):
+            raise ForeignDataError(
+                f"{disk} is being written by cluster {found.name!r} on {host}: stop it, or choose another output.path"
+            )
         former, local = _take(disk, FOLDER, owner, config), recorded_owner(config.directory)
-        if owner.id and not _is_inside(disk, config):
+        if has_lease:
             is_copy = config.store.url is None and local is not None and local.inode != owner.inode
             former_host = former.host if former and (former.id != owner.id or is_copy) else None
-            _leases(disk, FOLDER, owner, config.output, OUTPUT_LIMITS).begin(former_host)
+            leases.begin(former_host)
     except OSError as error:
         if config.store.url is None:
             raise OutputError(error.strerror or str(error), file=f"output.path {config.output.path}") from error

@@ -1,11 +1,15 @@
 """Keeps the retention of one cluster from deleting what another cluster would keep in the same log or table.
 
     FOLDER/retention-KEY        a cluster's limits, and until when they apply
+    FOLDER/probe                asks a running cluster to renew its lease now
 
 A container that has lost its data directory looks like a second cluster with a copied configuration, so both may
 continue a log. Each cluster therefore publishes its retention as a lease, and renews it while it runs. Data are deleted
 only if every current lease would delete them. A successor with the same limits is thus not held up at all, and one with
 lower limits only until the former lease ends.
+
+Two clusters must never write a log at once, so a successor first probes for a running one. Unlike a heartbeat, a probe
+needs neither equal clocks nor writes while the cluster is idle.
 """
 
 from __future__ import annotations
@@ -26,7 +30,9 @@ LEASE_S = 7 * 86_400
 UNKNOWN_S = 86_400
 """How long everything is kept for a cluster whose release publishes no lease. Meanwhile, the data only grow."""
 RENEW_S, READ_S = 3600, 60
-_PREFIX = "retention-"
+PROBE_S = 12.0
+"""How long a starting cluster waits for an answer to its probe. A running one looks for it every five seconds."""
+_PREFIX, _PROBE = "retention-", "probe"
 
 
 class Lease(msgspec.Struct, frozen=True):
@@ -60,7 +66,7 @@ class Leases:
         """
         now_s, kept = time.time(), []
         if former_host is not None and not self._names():
-            self._write("unknown", Lease(former_host, now_s + UNKNOWN_S, {}))
+            self._write(_PREFIX + "unknown", Lease(former_host, now_s + UNKNOWN_S, {}))
         self.renew()
         for path, lease in sorted(self._read().items(), key=lambda item: -item[1].until_s):
             if lease.until_s <= now_s or lease.limits in kept:
@@ -70,8 +76,29 @@ class Leases:
     def renew(self) -> None:
         """Extend this cluster's lease, if that is due."""
         if self._key and time.monotonic() - self._renewed_s >= RENEW_S:
-            self._write(self._key, Lease(socket.gethostname(), time.time() + LEASE_S, self._limits))
+            self._write(_PREFIX + self._key, Lease(socket.gethostname(), time.time() + LEASE_S, self._limits))
             self._renewed_s = time.monotonic()
+
+    def answer_probe(self) -> None:
+        """Show a starting cluster that this one runs, if it has asked."""
+        if self._disk.size(probe := f"{self._folder}/{_PROBE}") >= 0:
+            self._renewed_s = -math.inf
+            self.renew()
+            self._disk.remove(probe)
+
+    def probe(self) -> str | None:
+        """Return the machine of another cluster that is running. Takes PROBE_S if one with a lease has stopped."""
+        if not (before := self.others(time.time())):
+            return None
+        deadline_s = time.monotonic() + PROBE_S
+        self._write(_PROBE, None)
+        while time.monotonic() < deadline_s:
+            time.sleep(PROBE_S / 50)
+            for path, lease in self._read().items():
+                if lease != before.get(path, lease):
+                    return lease.host
+        self._disk.remove(f"{self._folder}/{_PROBE}")
+        return None
 
     def others(self, now_s: float) -> dict[str, Lease]:
         """Return the current leases of other clusters, by path."""
@@ -97,9 +124,9 @@ class Leases:
                 found[path] = msgspec.json.decode(self._disk.read(path), type=Lease)
         return found
 
-    def _write(self, key: str, lease: Lease) -> None:
+    def _write(self, name: str, lease: Lease | None) -> None:
         try:
-            write_shared(self._disk, self._folder, _PREFIX + key, msgspec.json.encode(lease))
+            write_shared(self._disk, self._folder, name, msgspec.json.encode(lease))
         except OSError as error:  # a cluster must start on a full disk, which its retention then frees
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise

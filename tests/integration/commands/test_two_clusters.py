@@ -5,15 +5,17 @@ from __future__ import annotations
 import contextlib
 import json
 import shutil
+import socket
 import subprocess
 import tempfile
 import uuid
+from pathlib import Path
 
 import pytest
 
 from actors.pipeline.owning import OwnTables
 from actors.process.logs import account
-from actors.startup.owners import ForeignDataError
+from actors.startup.owners import ForeignDataError, take_data
 from actors.storage.output_storage import output_location
 from bench.common.brokers import KITTIWAKE
 from bench.common.servers import unused_port
@@ -192,6 +194,22 @@ def test_a_copy_keeps_out_of_the_output_and_the_lake_and_the_original_is_renamed
     assert "continues with the data of 'live'" in log
     OwnTables(load_config(city))
     assert "belongs to cluster 'city'" in refusal(trial)
+
+
+def test_a_copy_on_another_machine_does_not_start_on_the_output_of_a_running_cluster(tmp_path, monkeypatch):
+    live = configured(tmp_path / "live", output={"path": str(tmp_path / "log")})
+    start_log(live)
+    copy = shutil.copytree(tmp_path / "live", tmp_path / "copy") / Path(live).name
+    record = tmp_path / "log/_kittiwake/owner.json"
+    with edge(live):
+        before = record.read_bytes()
+        monkeypatch.setattr(socket, "gethostname", lambda: "elsewhere")
+        with pytest.raises(ForeignDataError, match="is being written by cluster 'live'"):
+            take_data(load_config(copy), str(copy))
+        assert record.read_bytes() == before
+    monkeypatch.setattr("cluster.output.leases.PROBE_S", 0.01)
+    take_data(load_config(copy), str(copy))
+    assert json.loads(record.read_bytes())["host"] == "elsewhere"
 
 
 @pytest.mark.slow

@@ -22,8 +22,9 @@ from tests.support.clients.cli import kittiwake
 
 
 @pytest.fixture
-def start(tmp_path):
+def start(tmp_path, monkeypatch):
     """Return a function that writes a configuration with the one shared output and lake, and takes its data."""
+    monkeypatch.setattr("cluster.output.leases.PROBE_S", 0.01)
 
     def take(file, name, directory="data", *, fresh=False, shares=True, tables=None):
         path = tmp_path / file
