@@ -22,6 +22,7 @@
     geo             distances and bounding boxes
     polygon         point-in-polygon tests
     polygon_input   reads and validates GeoJSON, WKT and lists of corners
+    zones           sets of named zones, and the search for those around a position
     explain         explains why a filter does or does not match
     alike           detects look-alike strings
     fitting         checks a filter against observed attribute names and types

@@ -1,4 +1,4 @@
-"""Geometry for the geo predicates: distances, bounding boxes, and the bounding box of a circle.
+"""Defines a position, and the geometry of the geo predicates: distances, boxes, and the bounding box of a circle.
 
 Coordinates are WGS 84 degrees. Distances are great-circle distances on a sphere with the earth's mean radius, within
 0.6 % of the ellipsoid's. Coordinates outside -90..90 and -180..180 match no box or circle; they are not wrapped,
@@ -23,6 +23,18 @@ Ranges = tuple[tuple[float, float], ...]
 
 def is_place(latitude: float, longitude: float) -> bool:
     return -90 <= latitude <= 90 and -180 <= longitude <= 180
+
+
+def is_position(latitude: object, longitude: object) -> bool:
+    """Return whether two values say where a device is. A plain filter asks only `is_place`.
+
+    A tracker without a fix sends null, numbers out of range (91, 181 in AIS), or exactly 0, 0.
+    """
+    if type(latitude) is not float and type(latitude) is not int:
+        return False
+    if type(longitude) is not float and type(longitude) is not int:
+        return False
+    return is_place(latitude, longitude) and (latitude != 0 or longitude != 0)
 
 
 def metres_between(latitude: float, longitude: float, other_latitude: float, other_longitude: float) -> float:
