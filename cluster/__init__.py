@@ -23,6 +23,7 @@ What makes the layers a cluster:
 What a subscription can ask for:
 
     language/          filters: their syntax, normal form and evaluation
+    areas/             reads areas and zones from GeoJSON and WKT files
     index/             the matching index
     rules/             stateful rules, such as alarms and aggregates
     conditions/        named rules that the cluster runs itself

@@ -3,6 +3,7 @@
 from cluster.client import *
 from cluster.client.client import Leftover
 from cluster.client.streams import Initial
+from cluster.client.zones import in_zone
 from cluster.errors import (
     CodecError,
     ConfigError,
@@ -21,7 +22,7 @@ from cluster.interest.cards import SourceCard
 from cluster.interest.directory import SourceChange
 from cluster.language.builder import Expression, F
 from cluster.language.explain import Explanation
-from cluster.language.filter import Filter, FilterLike, parse
+from cluster.language.filter import Filter, FilterLike, as_filter, parse
 from cluster.language.fitting import Fit, Misfit
 from cluster.language.limits import FilterLimits
 
@@ -80,8 +81,10 @@ __all__ = [
     "Table",
     "Value",
     "ValueLike",
+    "as_filter",
     "connect",
     "connect_sync",
+    "in_zone",
     "latest_per_key",
     "parse",
 ]

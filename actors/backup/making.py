@@ -21,6 +21,7 @@ from actors.backup.archive import CONFIG_FILE, ArchiveWriter, BackupContents, Ba
 from actors.backup.databases import copy_databases, databases_in
 from actors.backup.references import LAKE_FOLDER, OUTPUT_FOLDER, ReferencedFiles
 from actors.startup.owners import OWNER_FILE
+from actors.startup.run_files import running_at
 from actors.storage.commit_records import read_record
 from actors.storage.damage import plain_files, read_checked
 from actors.storage.database import DamagedFile
@@ -161,6 +162,7 @@ def _config_text(config: Config, path: Path | None, notes: list[str]) -> bytes:
             return path.read_bytes()
         except ConfigError as error:
             notes.append(f"{CONFIG_FILE} has the running cluster's settings, without an uplink's, because: {error}")
+            config = running.config if (running := running_at(config.directory)) else config  # it has the zones
     return _generated(config)
 
 

@@ -16,7 +16,9 @@ import yaml
 
 from actors.backup.archive import ArchiveWriter, BackupError
 from actors.edge.settings import EdgeSettings
+from cluster.areas.files import AreaFile, with_arguments
 from cluster.config import SHIPPED_OUTLINES, USERS_FILE, Config
+from cluster.config.area_files import FILTER_KEYS
 from cluster.config.loading import found_file
 from cluster.config.paths import file_keys
 from cluster.config.sinks import KAFKA_FILES
@@ -59,7 +61,12 @@ class ReferencedFiles:
     def config_text(self, text: bytes, source: Path) -> bytes:
         """Add the files that a configuration names, except its users, and return the rewritten configuration."""
 
+        def added(file: AreaFile) -> str:
+            return file.argument("files/" + self._add(source, str(file.path)))
+
         def new_value(keys: str, value: str) -> object:
+            if re.fullmatch(FILTER_KEYS, keys):
+                return with_arguments(value, source.parent, added)
             if keys == "web/outline" and value in SHIPPED_OUTLINES:
                 return value
             if _KAFKA_PATHS.fullmatch(keys):

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from actors.commands.choosing import configured_url, given_config
 from actors.commands.failures import Interrupted
+from actors.commands.filter_argument import show_remark
 from actors.commands.options import config_option
 from actors.commands.running import SignalHandlers, run
 from actors.commands.status import loss_lines, mqtt_line, page_lines
@@ -134,7 +135,7 @@ def up(
     if replaces and fresh:
         raise click.UsageError("--replace keeps the cluster's state, and --fresh discards it: give only one")
     path = given_config(config_path)
-    config = placed(load_config(path), path, port, directory)
+    config = placed(load_config(path, remark=show_remark), path, port, directory)
     click.get_current_context().with_resource(logging_to_stderr(config.log))
     check_directory(path, directory, fresh)
     site = _site(config, path)

@@ -40,13 +40,14 @@ def given_file(path: str | None) -> str | None:
     return given if given is not None and Path(given).expanduser().is_file() else None
 
 
-def chosen_config(path: str | None, *, surely: bool = True, guarded: bool = True) -> Config:
+def chosen_config(path: str | None, *, surely: bool = True, guarded: bool = True, reads_areas: bool = False) -> Config:
     """Return the configuration of the selected cluster, or the defaults if none is named or running.
 
     Args:
         path: The value of --config: a YAML file, or the data directory or name of a running cluster.
         surely: If False, return the defaults when the choice is ambiguous. For commands that need no cluster.
         guarded: Passed to `load_config`.
+        reads_areas: Likewise. Only a command that uses the filters of conditions or sinks needs it.
 
     Raises:
         KittiwakeError: Several clusters are running and the choice is ambiguous.
@@ -54,7 +55,8 @@ def chosen_config(path: str | None, *, surely: bool = True, guarded: bool = True
     """
     given = given_config(path)
     if given is not None:
-        return named(named_config(given, guarded=guarded)) if surely else named_config(given, guarded=guarded)
+        config = named_config(given, guarded=guarded, reads_areas=reads_areas)
+        return named(config) if surely else config
     clusters = running()
     try:
         chosen = choose(clusters, "--config NAME", _default_directory, _default_address)
@@ -106,7 +108,7 @@ def chosen_url() -> str:
     return url
 
 
-def named_config(given: str, *, guarded: bool = True) -> Config:
+def named_config(given: str, *, guarded: bool = True, reads_areas: bool = False) -> Config:
     """Return the configuration in a YAML file, or that of the running cluster with this data directory or name.
 
     Raises:
@@ -116,7 +118,7 @@ def named_config(given: str, *, guarded: bool = True) -> Config:
     if path.is_file():
         if read_yaml(path) is None and (cluster := started_with(path)) is not None:
             return cluster.config  # the file has been emptied, and the defaults would select another cluster
-        return file_config(path, guarded=guarded)
+        return file_config(path, guarded=guarded, reads_areas=reads_areas)
     clusters = running()
     called = [one for one in clusters if one.run.name == given]
     if path.is_dir():
@@ -131,15 +133,19 @@ def named_config(given: str, *, guarded: bool = True) -> Config:
     return called[0].config if called else load_config(given)
 
 
-def file_config(path: str | Path | None, directory: Path | None = None, *, guarded: bool = True) -> Config:
+def file_config(
+    path: str | Path | None, directory: Path | None = None, *, guarded: bool = True, reads_areas: bool = False
+) -> Config:
     """Load a configuration file, and check that its data directory is its own, unless --directory overrides that.
 
     Raises:
         ConfigError: The file is invalid.
         ForeignDataError: The command would change another cluster. One that only reads gets a warning.
     """
-    config = default_config() if path is None else load_config(path, guarded=guarded)
-    if path is None or directory is not None:
+    if path is None:
+        return default_config()
+    config = load_config(path, guarded=guarded, reads_areas=reads_areas, remark=_report)
+    if directory is not None:
         return config
     if warning := directory_warning(path):
         _report(warning)

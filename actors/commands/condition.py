@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from actors.commands.choosing import chosen_config
-from actors.commands.filter_argument import expand_area_files
+from actors.commands.filter_argument import expand_zone_files
 from actors.commands.options import cluster_option, json_option
 from actors.commands.scale import ask
 from actors.monitoring.text_table import table
@@ -32,7 +32,7 @@ def condition() -> None:
 
 @condition.command(short_help="Define a rule whose results the cluster publishes.")
 @click.argument("name")
-@click.argument("filter", callback=expand_area_files)
+@click.argument("filter", callback=expand_zone_files)
 @click.option("--of", "sources", multiple=True, metavar="NAME", help="Use this condition's results as the input.")
 @click.option("--replace", is_flag=True, help="Edit the condition of this name. Warns if its state is discarded.")
 @click.option("--severity", type=click.Choice(SEVERITIES), help="How serious its alarms are. Default: unchanged.")

@@ -98,7 +98,7 @@ def check(file: str | None, reads_store: bool) -> None:
     path = given_config(file)
     if path is None:
         raise click.UsageError("name the configuration file to check")
-    site = LocalUplink(file_config(path), load_edge_settings(path), path)
+    site = LocalUplink(file_config(path, reads_areas=True), load_edge_settings(path), path)
     if site.rules.error:
         raise CommandFailure(site.rules.error)
     settings = with_devices(site.config)

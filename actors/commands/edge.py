@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from actors.commands.choosing import chosen_config, given_config, named
 from actors.commands.duration import DurationType
 from actors.commands.failures import CommandFailure, Interrupted
+from actors.commands.filter_argument import show_remark
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
 from actors.process.logs import Info, announce, logging_to_stderr, report
@@ -116,7 +117,7 @@ def run_edge(
     if file is not None and config_path is not None:
         raise click.UsageError("FILE and --config both name the configuration: give only one")
     path = given_config(file or config_path)
-    config = placed(Config() if path is None else load_config(path), path, port, directory)
+    config = placed(Config() if path is None else load_config(path, remark=show_remark), path, port, directory)
     if config.pipeline is not None and config.output == LOCAL_OUTPUT and find_spec("pyarrow") is None:
         config = replace(config, output=OutputSettings())  # serve anyway; the pipeline reports the missing extra
     click.get_current_context().with_resource(logging_to_stderr(config.log))

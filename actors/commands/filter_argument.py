@@ -1,46 +1,35 @@
-"""Reads the area of `within(lat, lon, @FILE)` in a command's filter from a file."""
+"""Reads the files of `within(lat, lon, @FILE)` and `in_zone(lat, lon, @FILE)` in a command's filter."""
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
+from functools import partial
 
 import click
 
 from cluster.errors import FilterError
 
-# Matches quoted text, so that an @ inside it is skipped, or a last argument @"FILE", @'FILE' or @FILE.
-_QUOTED_OR_FILE = re.compile(
-    r""""(?:[^"\\]++|\\.)*+"|'[^']*+'|`[^`]*+`|(?<=,)\s*+@(?:"([^"]++)"|'([^']++)'|([^)]++))(?=\s*\))""", re.DOTALL
-)
+
+def show_remark(line: str) -> None:
+    click.echo(line, err=True)
 
 
-def with_area_files(text: str) -> str:
-    """Replace each `@FILE` argument in a filter by the area in that GeoJSON or WKT file. Raises FilterError."""
-
-    def area(found: re.Match[str]) -> str:
-        if found.lastindex is None:  # quoted text; only a file's name is captured
-            return found[0]
-        from cluster.language.polygon_input import canonical_area
-
-        path = Path(found[found.lastindex].strip()).expanduser()
-        try:
-            return f' "{canonical_area(path.read_text("utf-8-sig"))}"'
-        except OSError as error:
-            raise FilterError(f"cannot read {path}: {error.strerror}") from error
-        except UnicodeDecodeError as error:
-            raise FilterError(f"{path} is not GeoJSON or WKT in UTF-8") from error
-        except FilterError as error:
-            raise FilterError(f"{path}: {error.reason}") from error
-
-    return _QUOTED_OR_FILE.sub(area, text) if "@" in text else text
-
-
-def expand_area_files(ctx: click.Context, parameter: click.Parameter, value: str | tuple[str, ...] | None) -> object:
+def expand_area_files(
+    ctx: click.Context, parameter: click.Parameter, value: str | tuple[str, ...] | None, *, takes_zones: bool = False
+) -> object:
     """Read the `@FILE` areas of a click parameter that holds one filter or several."""
+
+    def expanded(text: str) -> str:
+        if "@" not in text:
+            return text
+        from cluster.areas.files import with_area_files  # slow to import
+
+        return with_area_files(text, remark=show_remark, takes_zones=takes_zones)
+
     try:
-        if isinstance(value, tuple):
-            return tuple(map(with_area_files, value))
-        return value and with_area_files(value)
+        return tuple(map(expanded, value)) if isinstance(value, tuple) else value and expanded(value)
     except FilterError as error:
         raise click.BadParameter(error.reason) from error
+
+
+expand_zone_files = partial(expand_area_files, takes_zones=True)
+"""The same for the text of a condition, which may have `in_zone`."""

@@ -155,7 +155,9 @@ def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None,
         mqtt_version=MQTT_VERSIONS[given["mqtt_version"]],
         session_s=int(given["session_expiry"]),
     )
-    payloads = given["payload_rules"] and payload_reader(with_devices(load_config(given["payload_rules"])))
+    payloads = given["payload_rules"] and payload_reader(
+        with_devices(load_config(given["payload_rules"], reads_areas=False))
+    )
     directory, rules = (given[key] and Path(given[key]).absolute() for key in ("directory", "rules"))
     settings = LinkSettings(source, destination, options, outbox, payloads, given["name"], directory, rules)
     click.get_current_context().with_resource(logging_to_stderr(LogSettings(format=given["log_format"])))

@@ -102,7 +102,7 @@ def test(name: str, reading: str, config_path: str | None) -> None:
     """
     from actors.sinks.supervisor import sinks_in_use
 
-    config = chosen_config(config_path)
+    config = chosen_config(config_path, reads_areas=True)
     sinks = config.sinks if given_file(config_path) else sinks_in_use(config)
     if name not in sinks:
         raise CommandFailure(f"there is no sink {name!r}; the configuration has {', '.join(sinks) or 'none'}")
@@ -129,7 +129,7 @@ def reload(config_path: str | None) -> None:
     path = given_file(config_path)
     if path is None:
         raise click.UsageError("name the configuration file with --config FILE")
-    config = named(file_config(Path(path).expanduser()))
+    config = named(file_config(Path(path).expanduser(), reads_areas=True))
     admin = open_admin(config)
     revision = request_reload(config, config.sinks)
     has_started = run(lambda _: wait_for_start(admin, revision))

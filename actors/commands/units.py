@@ -68,7 +68,7 @@ def machine_unit(role: str, path: Path, up: str, reload: str) -> str:
         up: The command line of `kittiwake up`, escaped for systemd.
         reload: The same for `kittiwake reload`.
     """
-    config = load_config(path)
+    config = load_config(path, reads_areas=False)
     head = re.fullmatch(r"[^/]+:(\d+)", config.ray.address or "")
     if head is None or not config.is_detached:
         raise CommandFailure(f"--role needs store.url in {path}, and the HOST:PORT of Ray's head in ray.address")

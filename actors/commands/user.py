@@ -439,7 +439,7 @@ def check(
     kittiwake user check pza-espana --publish '{"kind": "noise"}'
     kittiwake user check maria --filter 'no2 > 40'
     """
-    config = _config(config_path)
+    config = _config(config_path, reads_areas=filter is not None)
     document = users_of(config)
     found = verdicts(document, name, _user_in(document, name), publish, receive, filter, config, client_id)
     for verdict in found:
@@ -447,9 +447,9 @@ def check(
     ctx.exit(0 if all(verdict.allowed for verdict in found) else 1)
 
 
-def _config(path: str | None) -> Config:
+def _config(path: str | None, *, reads_areas: bool = False) -> Config:
     """Return the effective configuration. For a running cluster, this is the one that it was started with."""
-    config = chosen_config(path, guarded=False)
+    config = chosen_config(path, guarded=False, reads_areas=reads_areas)
     cluster = running_in(config.directory, running())
     if cluster is not None and not config.is_detached:
         config = cluster.config

@@ -60,11 +60,12 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool, p
 
     guard_streams()
     if url is None:
-        config = with_api_devices(chosen_config(config_path), lambda line: click.echo(f"kittiwake: {line}", err=True))
+        config = chosen_config(config_path, reads_areas=True)  # the console tests sinks
+        config = with_api_devices(config, lambda line: click.echo(f"kittiwake: {line}", err=True))
         site = Site(config, partial(local_client, config), files=PageFiles(reread=dev))
     else:
         path = given_config(config_path)
-        config = Config() if path is None else load_config(path)
+        config = Config() if path is None else load_config(path, reads_areas=False)
         if config.web.login == "required":
             raise ConfigError("web.login: required needs the cluster's users, so it does not work with --url")
         site = Site(config, partial(remote_client, config, url), local=False, files=PageFiles(reread=dev))

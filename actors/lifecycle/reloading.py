@@ -118,7 +118,9 @@ def _file_fingerprints(config: Config, path: str | None) -> dict[str, str]:
     return fingerprints(document)
 
 
-def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> Plan:
+def _plan(
+    run: RunFile, cluster: Config, running: dict[str, str], path: str, remark: Callable[[str], object] | None = None
+) -> Plan:
     """Compare a file with `running`, the hash of each setting in effect. Blocking; raises KittiwakeError.
 
     Settings that need a restart are compared with the file as it was at the start, because options such as `--port`
@@ -126,7 +128,7 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
     """
     if read_yaml(path) is None:
         raise ConfigError(f"{path} is empty, perhaps because it is being saved; `{{}}` stands for the defaults")
-    config = load_config(path)
+    config = load_config(path, remark=remark)
     # There are two comparisons. `former` against `written` shows what was edited in the file, and decides what needs a
     # restart. `running` against `wanted` shows what differs from the cluster, and decides what is applied.
     if run.file is not None:
@@ -196,11 +198,11 @@ def _with_policy(plan: Plan, running: dict[str, Any] | None) -> Plan:
     return Plan(plan.config, plan.live + ([POLICY] if policy != running else []), restart, policy)
 
 
-async def plan_reload(cluster: Config, path: str) -> Plan:
-    """Return how a file differs from the running cluster. Raises KittiwakeError."""
+async def plan_reload(cluster: Config, path: str, remark: Callable[[str], object] | None = None) -> Plan:
+    """Return how a file differs from the running cluster. `remark` is as in `load_config`. Raises KittiwakeError."""
     run = await asyncio.to_thread(run_file_of, cluster)
     state = await admin_of(run, config=cluster).configuration()
-    plan = await asyncio.to_thread(_plan, run, cluster, with_current_defaults(state["fingerprints"]), path)
+    plan = await asyncio.to_thread(_plan, run, cluster, with_current_defaults(state["fingerprints"]), path, remark)
     return await asyncio.to_thread(_with_policy, plan, state.get("policy"))
 
 
@@ -214,9 +216,12 @@ async def reload_file(cluster: Config, path: str) -> Outcome:
         ConfigError: The file, or one that it names, is invalid. Nothing has changed.
         KittiwakeError: The cluster does not answer, or has refused the changes.
     """
-    plan = await plan_reload(cluster, path)
+    remarks: list[str] = []
+    plan = await plan_reload(cluster, path, remarks.append)
     await asyncio.to_thread(check_files, plan.config)
     warnings = await asyncio.to_thread(check_derived, plan.config.pipeline) if PIPELINE_TABLES in plan.live else []
+    if any(key.startswith(("conditions.", "sinks.")) for key in plan.live):
+        warnings += remarks
     if POLICY in plan.live and plan.config.autoscaler is not None:
         from autoscaler.policy_file import policy_warnings
 

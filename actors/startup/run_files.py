@@ -242,7 +242,7 @@ def _settings_of(run: RunFile, directory: Path) -> Config:
     config = load_config(None)
     if run.settings is not None:
         with contextlib.suppress(ConfigError):
-            config = config_from(run.settings)
+            config = config_from(run.settings, checks_filters=False)
     return msgspec.structs.replace(config, name=run.name, data_directory=str(directory))
 
 

@@ -7,6 +7,7 @@ The public API:
     source           Client's method `advertise`, and sources that sleep until they are wanted
     subscriber       Client's subscribing methods
     definer          Client's methods for defined conditions
+    zones            `in_zone`, the rule text for a set of zones
     discovery        the list of announced sources
     selecting        subscriptions that keep only some sources awake
     groups/          subscriptions that the members of a worker group share

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from cluster.language.filter import FilterLike
     from cluster.rules.keywords import AnyRuleKeywords
 
+_REST_BYTES = 2048  # more than a Define frame has beside its text
+
 
 class DefiningClient:
     """The part of `Client` that manages named rules (conditions). Requests survive reconnects and cancellation."""
@@ -134,6 +136,16 @@ class DefiningClient:
             raise RefusedError("this cluster is too old for severity and if_revision", code="unknown")
         if welcome is not None and not welcome.places and frame.place == "gateways":
             raise RefusedError("this cluster is too old to place reports on gateways", code="unknown")
+        if (
+            welcome is not None
+            and (size := len(frame.filter.encode(errors="replace"))) > welcome.frame_bytes - _REST_BYTES
+        ):
+            raise RefusedError(
+                f"a condition of {size:,} bytes does not fit into a frame of {welcome.frame_bytes:,}: define it with"
+                " `kittiwake condition define` or `Admin.define`, or raise client_limits.frame_bytes",
+                code="too_many",
+                limit=welcome.frame_bytes,
+            )
         request = await self._channel.call(self._channel.protocol.requests.define(frame))
         return request.conditions
 

@@ -10,6 +10,7 @@ pipeline      the settings of the Spark pipeline
 logs          the settings of the log
 limits        load a file of limit values
 limit_alarms  turn a condition that names a limit into a rule
+area_files    read the files that filters name as `@FILE`
 base          the base class of all sections
 paths         find the settings that name files
 documents     convert any YAML file to typed settings, with readable errors

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import asdict, replace
 
+from cluster.config.area_files import may_name_files, with_areas
 from cluster.config.base import Settings
 from cluster.config.checks import contradictions, wrong_conditions, wrong_pipeline, wrong_sinks
 from cluster.config.documents import path_of, place_of, problem_at, read_lines, read_yaml, settings_from
@@ -34,13 +36,19 @@ EDGE_KEYS = ("upstream", "outbox", "privacy", "down", "prefix")
 
 
 def config_from(
-    document: Any, source: str = "the configuration", lines: Lines | None = None, *, guarded: bool = True
+    document: Any,
+    source: str = "the configuration",
+    lines: Lines | None = None,
+    *,
+    guarded: bool = True,
+    checks_filters: bool = True,
 ) -> Config:
     """Validate a parsed YAML document and return it as a Config.
 
     Args:
         lines: The document's line numbers, for error messages.
         guarded: See `load_config`.
+        checks_filters: Whether to validate the conditions and sinks, which is slow for thousands of zones.
 
     Raises:
         ConfigError: The document is invalid. The message names the source and the key.
@@ -58,9 +66,11 @@ def config_from(
     errors = [
         f"{place_of(source, lines, path_of(name))}{name}: {text}" for name, text in contradictions(config, guarded)
     ]
-    wrong = wrong_conditions(config) if config.conditions else ()
+    wrong = wrong_conditions(config) if config.conditions and checks_filters else ()
     errors += [problem_at(source, lines, ("conditions", name), text) for name, text in wrong]
-    errors += [problem_at(source, lines, *error) for error in (wrong_sinks(config) if config.sinks else ())]
+    errors += [
+        problem_at(source, lines, *error) for error in (wrong_sinks(config) if config.sinks and checks_filters else ())
+    ]
     errors += [problem_at(source, lines, *error) for error in wrong_pipeline(config)]
     if errors:
         raise ConfigError("\n".join(errors))
@@ -82,7 +92,13 @@ def _with_pipeline_defaults(document: dict[str, Any], source: str, lines: Lines 
     return document | {"pipeline": pipeline, "output": output}
 
 
-def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
+def load_config(
+    path: str | Path | None,
+    *,
+    guarded: bool = True,
+    reads_areas: bool = True,
+    remark: Callable[[str], object] | None = None,
+) -> Config:
     """Load a configuration file.
 
     Relative paths are resolved against the file's directory, except `output.path`, which is relative to the data
@@ -92,6 +108,9 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     Args:
         path: The YAML file. None gives the settings of configs/local.yaml: one local slice per layer.
         guarded: Whether to reject a configuration that exposes a port to other hosts without TLS.
+        reads_areas: If False, `@FILE` stays in the filters. Such a configuration can select a cluster, also while the
+            file is broken, but cannot start one.
+        remark: Receives what was read and skipped in those files.
 
     Raises:
         ConfigError: The file is unreadable or invalid.
@@ -107,7 +126,11 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
             from cluster.config.limit_alarms import with_limit_alarms  # most commands need no filter language
 
             document = with_limit_alarms(document, names, folder, lines)
-    return _with_resolved_paths(config_from(document, str(path), lines, guarded=guarded), path, folder)
+    has_files = may_name_files(document)
+    if has_files and reads_areas:
+        document = with_areas(document, folder, lines, remark)
+    config = config_from(document, str(path), lines, guarded=guarded, checks_filters=reads_areas or not has_files)
+    return _with_resolved_paths(config, path, folder)
 
 
 def _with_resolved_paths(given: Config, path: str | Path, folder: Path) -> Config:

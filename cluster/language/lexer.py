@@ -69,7 +69,7 @@ _HINTS = {
     "|": "write or",
     "!": "write not, or != for unequal",
     "~": "write not",
-    "@": "only the kittiwake command reads an area from @FILE; here, write its GeoJSON or WKT in quotes",
+    "@": "only the kittiwake command and a configuration read @FILE; here, quote the area or use kittiwake.in_zone",
     "$": "a name follows it at once, as in $limit",
     "[": "write `cells.0` for one element of a list, any(cells) or any(rx.*.rssi) for each, and in (1, 2) for values",
     "{": "pass the JSON form as an object, not as text",

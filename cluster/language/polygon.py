@@ -34,29 +34,37 @@ UNDERFLOW = 1e-300
 _RING = r"\(([^()]*+)\)"
 _POLYGON = r"\(\s*+\([^()]*+\)(?:\s*+,\s*+\([^()]*+\))*+\s*+\)"
 _WKT = re.compile(
-    rf"\s*+(?:POLYGON\s*+(?P<one>{_POLYGON})"
-    rf"|MULTIPOLYGON\s*+\(\s*+(?P<many>{_POLYGON}(?:\s*+,\s*+{_POLYGON})*+)\s*+\))\s*+",
+    rf"\s*+(?:SRID=\d++;\s*+)?(?:POLYGON\s*+(?:ZM|Z|M)?\s*+(?P<one>{_POLYGON})"
+    rf"|MULTIPOLYGON\s*+(?:ZM|Z|M)?\s*+\(\s*+(?P<many>{_POLYGON}(?:\s*+,\s*+{_POLYGON})*+)\s*+\))\s*+",
     re.IGNORECASE,
 )
 
 
 def read_wkt(text: str) -> list[Polygon]:
-    """Parse a POLYGON or MULTIPOLYGON, without validating its geometry. Raises FilterError."""
+    """Parse a POLYGON or MULTIPOLYGON, without validating its geometry. Z and M are ignored. Raises FilterError."""
     found = _WKT.fullmatch(text)
     if found is None:
         raise FilterError("an area is GeoJSON, or WKT such as POLYGON ((-4 40, -4 41, -3 41, -4 40))")
     return [
-        [[_read_point(point) for point in ring.split(",")] for ring in re.findall(_RING, polygon[1:])]
+        [_read_ring(ring) for ring in re.findall(_RING, polygon[1:])]
         for polygon in re.split(r"(?<=\))\s*+\)\s*+,\s*+", found["one"] or found["many"])
     ]
 
 
-def _read_point(text: str) -> Point:
+def _read_ring(text: str) -> Ring:
+    vertices = text.split(",")
+    size = min(4, *(len(vertex.split()) for vertex in vertices))  # a longer vertex has lost a comma
+    return [_read_point(vertex, size) for vertex in vertices]
+
+
+def _read_point(text: str, size: int) -> Point:
     try:
-        longitude, latitude = map(float, text.split())
+        longitude, latitude, *rest = map(float, text.split())
+        if size < 2 or 2 + len(rest) == size:  # the shortest vertex raises in its turn
+            return longitude, latitude
     except ValueError:
-        raise FilterError(f"a WKT vertex is a longitude and a latitude, not {text.strip()!r:.40}") from None
-    return longitude, latitude
+        pass
+    raise FilterError(f"a WKT vertex is a longitude and a latitude, not {text.strip()!r:.40}")
 
 
 def wkt_of(polygons: Sequence[Polygon]) -> str:

@@ -1,10 +1,11 @@
-"""Reads and validates the area of a `within` predicate from GeoJSON, WKT or a list of corners."""
+"""Reads polygons from GeoJSON, WKT or a list of corners, and validates them as the area of a `within` predicate."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import pairwise
+from typing import Any
 
 import msgspec
 
@@ -18,6 +19,8 @@ _NESTING_MAX = 8
 _PAIRS_PER_EDGE = 32
 """The search for crossing edges compares at most this many pairs per edge, which bounds its time."""
 _MEMBERS = {"FeatureCollection": "features", "GeometryCollection": "geometries"}
+_WITHOUT_AREA = ("Point", "MultiPoint", "LineString", "MultiLineString")
+_LONGITUDE_FIRST = "GeoJSON and WKT put the longitude first"
 
 
 def canonical_area(area: object) -> str:
@@ -34,16 +37,16 @@ def canonical_area(area: object) -> str:
     if isinstance(area, str):
         return _of_text(area)
     if isinstance(area, Mapping):
-        return _checked(list(_of_geojson(area)))
+        return checked_wkt(_of_geojson(area))
     if not isinstance(area, list | tuple):
         raise FilterError(f"an area is GeoJSON, WKT or a list of corners, not {type(area).__name__}")
     ring = [(longitude, latitude) for latitude, longitude in map(_pair, area)]
-    return _checked([[ring if ring[:1] == ring[-1:] else [*ring, ring[0]]]], "a corner is (latitude, longitude)")
+    return checked_wkt([[ring if ring[:1] == ring[-1:] else [*ring, ring[0]]]], "a corner is (latitude, longitude)")
 
 
 @lru_cache(maxsize=128)  # a rule substitutes `$area` for every reading
 def _of_text(text: str) -> str:
-    return _checked(list(_of_geojson(_decoded(text))) if text.lstrip().startswith("{") else read_wkt(text))
+    return checked_wkt(_of_geojson(_decoded(text)) if text.lstrip().startswith("{") else read_wkt(text))
 
 
 def _decoded(text: str) -> object:
@@ -53,21 +56,34 @@ def _decoded(text: str) -> object:
         raise FilterError(f"the area is not valid JSON: {error}") from error
 
 
-def _of_geojson(geojson: object, depth: int = 0) -> Iterator[Polygon]:
+def _of_geojson(geojson: object) -> list[Polygon]:
+    skipped: list[str] = []
+    if polygons := list(polygons_in(geojson, skipped)):
+        return polygons
+    raise FilterError(f"the GeoJSON type {skipped[0]!r} has no area: use Polygon or MultiPolygon")
+
+
+def polygons_in(geojson: object, skipped: list[str], depth: int = 0) -> Iterator[Polygon]:
+    """Yield the polygons of a GeoJSON object, and add the types of its other geometries to `skipped`."""
     if not isinstance(geojson, Mapping) or depth > _NESTING_MAX:
         raise FilterError("expected a GeoJSON object with a Polygon or MultiPolygon geometry")
     kind = str(geojson.get("type"))
-    if kind == "Feature":
-        yield from _of_geojson(geojson.get("geometry"), depth + 1)
-    elif kind in _MEMBERS:
-        for member in _list(geojson.get(_MEMBERS[kind]), _MEMBERS[kind]):
-            yield from _of_geojson(member, depth + 1)
-    elif kind in ("Polygon", "MultiPolygon"):
-        coordinates = _list(geojson.get("coordinates"), "coordinates")
-        for polygon in [coordinates] if kind == "Polygon" else coordinates:
-            yield [[_pair(point) for point in _list(ring, "a ring")] for ring in _list(polygon, "a polygon")]
-    else:
+    if kind == "Feature" and geojson.get("geometry", True) is None:
+        skipped.append("null geometry")
+    elif kind == "Feature":
+        yield from polygons_in(geojson.get("geometry"), skipped, depth + 1)
+    elif kind in _WITHOUT_AREA:
+        skipped.append(kind)
+    elif kind not in (*_MEMBERS, "Polygon", "MultiPolygon"):
         raise FilterError(f"the GeoJSON type {kind!r:.40} has no area: use Polygon or MultiPolygon")
+    elif (parts := geojson.get(member := _MEMBERS.get(kind, "coordinates"))) in ([], (), [[]]):
+        skipped.append(f"empty {kind}")
+    elif kind in _MEMBERS:
+        for part in _list(parts, member):
+            yield from polygons_in(part, skipped, depth + 1)
+    else:
+        for polygon in [parts] if kind == "Polygon" else _list(parts, member):
+            yield [[_pair(point) for point in _list(ring, "a ring")] for ring in _list(polygon, "a polygon")]
 
 
 def _list(value: object, name: str) -> Sequence[object]:
@@ -76,40 +92,66 @@ def _list(value: object, name: str) -> Sequence[object]:
     return value
 
 
-def _pair(value: object) -> Point:
+def _pair(value: Any) -> Point:
     """Return the first two numbers of a position. Further numbers, such as an altitude, are ignored."""
-    if isinstance(value, list | tuple) and len(value) >= 2:
+    if isinstance(value, (list, tuple)) and len(value) >= 2:
+        if type(value[0]) is type(value[1]) is float:  # a shortcut for large files
+            return value[0], value[1]
         first, second = map(plain_value, value[:2])
         if all(isinstance(x, int | float) and not isinstance(x, bool) and abs(x) < 1e300 for x in (first, second)):
             return float(first), float(second)
     raise FilterError(f"a vertex must be a pair of numbers, not {value!r:.40}: check the nesting of the brackets")
 
 
-def _checked(polygons: list[Polygon], order: str = "GeoJSON and WKT put the longitude first") -> str:
+def checked_wkt(polygons: list[Polygon], order: str = _LONGITUDE_FIRST) -> str:
     """Validate the polygons, and return their canonical WKT. `order` is the hint for swapped coordinates."""
     count = sum(len(ring) - 1 for polygon in polygons for ring in polygon)
     if count > VERTICES_MAX:
         raise FilterError(f"an area of {count} vertices, more than {VERTICES_MAX}: simplify it", limit=VERTICES_MAX)
-    for number, polygon in enumerate(polygons, 1):
-        whose = f" of polygon {number}" if len(polygons) > 1 else ""
-        names = [f"the outer ring{whose}", *(f"hole {hole}{whose}" for hole in range(1, len(polygon)))]
-        for name, ring in zip(names, polygon, strict=True):
-            if problem := _coordinate_problem(ring, order) or _shape_problem(ring):
-                raise FilterError(f"{name} {problem}")
-        if len(polygon) > 1:
-            outer = IndexedRing(polygon[0])
-            for name, hole in zip(names[1:], polygon[1:], strict=True):
-                if any(outer.locate(*point) < 0 for point in hole):
-                    raise FilterError(f"{name} is not inside the outer ring: separate areas need a MultiPolygon")
+    if problem := coordinate_problem(polygons, order) or shape_problem(polygons):
+        raise FilterError(problem)
     return wkt_of(polygons)
 
 
-def _coordinate_problem(ring: Ring, order: str) -> str:
+def coordinate_problem(polygons: list[Polygon], order: str = _LONGITUDE_FIRST) -> str:
+    """Return why the polygons are not in degrees of longitude and latitude, or "" if they are."""
+    for name, ring, _ in _named_rings(polygons):
+        if problem := _degrees_problem(ring, order):
+            return f"{name} {problem}"
+    return ""
+
+
+def shape_problem(polygons: list[Polygon]) -> str:
+    """Return why a ring is not a simple closed line or a hole is misplaced, or "" if all is well."""
+    outers = {id(outer): IndexedRing(outer) for outer, *holes in polygons if holes}
+    for name, ring, outer in _named_rings(polygons):
+        if problem := _ring_problem(ring):
+            return f"{name} {problem}"
+        if ring is not outer and any(outers[id(outer)].locate(*point) < 0 for point in ring):
+            return f"{name} is not inside the outer ring: separate areas need a MultiPolygon"
+    return ""
+
+
+def _named_rings(polygons: list[Polygon]) -> Iterator[tuple[str, Ring, Ring]]:
+    """Yield each ring's name for a message, the ring, and the outer ring of its polygon."""
+    for number, polygon in enumerate(polygons, 1):
+        whose = f" of polygon {number}" if len(polygons) > 1 else ""
+        for hole, ring in enumerate(polygon):
+            yield (f"hole {hole}" if hole else "the outer ring") + whose, ring, polygon[0]
+
+
+def _degrees_problem(ring: Ring, order: str) -> str:
     for x, y in ring:
+        if abs(x) <= 180 and abs(y) <= 90:
+            continue
         if abs(x) <= 90 < abs(y) <= 180:
             return f"has the latitude {y:g}, so its coordinates seem to be swapped: {order}"
-        if not (abs(x) <= 180 and abs(y) <= 90):
-            return f"has a vertex at {_point_text((x, y))}: use WGS 84 degrees, at most 90 and 180"
+        if abs(x) > 720 or abs(y) > 180:
+            return (
+                f"has the vertex {x:.10g} {y:.10g}, so it seems to be in another projection: use WGS 84 degrees, as"
+                " `ogr2ogr -t_srs EPSG:4326 new.geojson FILE` writes them"
+            )
+        return f"has a vertex at {_point_text((x, y))}: use WGS 84 degrees, at most 90 and 180"
     for start, end in pairwise(ring):
         if 180 < abs(start[_LON] - end[_LON]) < 360:
             return (
@@ -119,7 +161,7 @@ def _coordinate_problem(ring: Ring, order: str) -> str:
     return ""
 
 
-def _shape_problem(ring: Ring) -> str:
+def _ring_problem(ring: Ring) -> str:
     corners = list(dict.fromkeys(ring))
     if len(corners) < 3:
         return "has fewer than three different vertices"

@@ -97,7 +97,9 @@ def literal_text(value: Scalar | ContextName) -> str:
 
 def normal_form_text(form: normal.NormalForm) -> str:
     """Format a normal form for display, one conjunction per line. The result is not valid filter text."""
-    return "\n".join(" and ".join(map(_atom_text, conjunction)) or "(always)" for conjunction in form)
+    # A polygon comes last, so that it does not split its bounding box.
+    ordered = (sorted(conjunction, key=lambda atom: isinstance(atom, normal.InPolygon)) for conjunction in form)
+    return "\n".join(" and ".join(map(_atom_text, atoms)) or "(always)" for atoms in ordered)
 
 
 def _in_parentheses_if(needed: bool, tree: Tree) -> str:

@@ -10,8 +10,8 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
-from actors.commands.filter_argument import with_area_files
 from cluster import F, FilterError, parse
+from cluster.areas.files import with_area_files
 from cluster.language import DEFAULT_LIMITS, as_filter
 from cluster.language.filter import read_filter
 from cluster.messages import COORDINATOR_PEER, Died, Peer

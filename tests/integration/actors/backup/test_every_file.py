@@ -91,6 +91,7 @@ def everything(folder):
         "policy.yaml": (Path(configs.__path__[0]) / "workers.yaml").read_text(),
         "limits.yaml": (Path(configs.__path__[0]) / "limits.yaml").read_text(),
         "outline.json": (Path(actors.web.__path__[0]) / "page/outlines/laro.json").read_text(),
+        "areas/yard.wkt": "POLYGON ((24 60, 25 60, 25 61, 24 60))",
         ERASURE: "{}",
     }
     for name, text in files.items():
@@ -108,7 +109,7 @@ def everything(folder):
         "kafka": {"servers": closed, "topic": "t", "password_file": "secret", "options": options},
     }
     login = {"user": "boss", "password_file": "secret"}
-    sink = {"filter": "exists condition", **login}
+    sink = {"filter": "exists condition and within(lat, lon, @areas/yard.wkt)", **login}
     return {
         "name": "live",
         "data_directory": "data",
@@ -118,6 +119,7 @@ def everything(folder):
         "lanes": {"tls": {"ca": "lanes/lanes-ca.pem", "certificate": "lanes/lanes.pem", "key": "lanes/lanes.key"}},
         "metrics": {"port": 0, "token_file": "token"},
         "mqtt": {"port": 0, "devices": {"file": "devices.csv"}, "listeners": [{"port": unused_port(), "tls": tls}]},
+        "conditions": {"yard": "exists lat then when within(lat, lon, @areas/yard.wkt#1) per van"},
         "ngsi": {"ca": "ca.pem", "tls": tls},
         "web": {"port": 0, "ca": "ca.pem", "limits": "limits.yaml", "outline": "outline.json", "tls": tls, **login},
         "pipeline": {"to": "lake", "supervised": False, "postgres": {"url_file": "postgres.url"}},
