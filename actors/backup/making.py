@@ -20,13 +20,13 @@ import yaml
 from actors.backup.archive import CONFIG_FILE, ArchiveWriter, BackupContents, BackupError, open_archive
 from actors.backup.databases import copy_databases, databases_in
 from actors.backup.references import LAKE_FOLDER, OUTPUT_FOLDER, ReferencedFiles
-from actors.startup.owners import OWNER_FILE
 from actors.startup.run_files import running_at
 from actors.storage.commit_records import read_record
 from actors.storage.damage import plain_files, read_checked
 from actors.storage.database import DamagedFile
 from actors.storage.listed_users import LISTED_FILE
 from actors.storage.ngsi_key import NGSI_KEY
+from actors.storage.owner_records import OWNER_FILE
 from actors.storage.session_store import empty_log, session_files
 from actors.storage.start_check import check_copies, database_records
 from actors.storage.store import AUTOSCALER_FILE

@@ -19,9 +19,10 @@ from msgspec.structs import replace
 
 from actors.commands.changing import is_changing
 from actors.startup.addresses import client_addresses
-from actors.startup.owners import ForeignDataError, check_data_directory, describe_cluster, recorded_owner
+from actors.startup.owners import ForeignDataError, check_data_directory, describe_cluster
 from actors.startup.run_files import Running, running, running_at
 from actors.startup.starting import starting
+from actors.storage.owner_records import recorded_owner
 from cluster.client.address import DEFAULT_URL, URL_VARIABLE, has_tls, join_url, parse_address, parse_url
 from cluster.config import Config, directory_warning, load_config, read_yaml
 from cluster.errors import ConfigError, KittiwakeError

@@ -12,7 +12,7 @@ from actors.commands.choosing import file_config, given_config, named
 from actors.commands.dead_letters import print_letters
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, config_option
-from actors.startup.owners import recorded_owner
+from actors.storage.owner_records import recorded_owner
 from cluster.config import Config, StoreSettings
 
 

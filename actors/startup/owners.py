@@ -18,7 +18,6 @@ and otherwise protects it from its successor's retention.
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import os
 import secrets
@@ -31,6 +30,16 @@ from msgspec.structs import replace
 
 from actors.process.logs import account
 from actors.startup.run_files import is_process, running_at
+from actors.storage.owner_records import (
+    OUTPUT_LIMITS,
+    OWNER_FILE,
+    Owner,
+    is_inside,
+    leases_in,
+    read_owner,
+    recorded_owner,
+    write_owner,
+)
 from cluster.config import Config, load_config
 from cluster.config.pipeline import aggregate_name
 from cluster.config.sections import DATA_FILE
@@ -42,37 +51,12 @@ if TYPE_CHECKING:
     from cluster.output.leases import Leases
 
 log = logging.getLogger("kittiwake")
-OWNER_FILE = "owner.json"
 LAKE_FOLDER = "_owner"
-OUTPUT_LIMITS = ("retention_age_s", "retention_bytes", "budget_bytes")
 TABLE_LIMITS = ("rows_retention_s", "aggregates_retention_s")
 
 
 class ForeignDataError(KittiwakeError):
     """The configuration names data that belong to another cluster."""
-
-
-class Owner(msgspec.Struct, frozen=True):
-    name: str
-    id: str = ""
-    """Empty for a cluster that this release has not started yet."""
-    host: str = ""
-    """The machine's name, or the server and database of the store."""
-    directory: str = ""
-    """The real path of the data directory. Empty for a store."""
-    inode: int = 0
-    """The directory's inode, which identifies a volume in containers with changing host names."""
-    file: str | None = None
-    """The configuration file of the last start, if it had one. It may be a link, beside which its other files are."""
-    file_directory: str | None = None
-    """The data directory in that file, which `--directory` may have overridden."""
-
-
-def recorded_owner(directory: Path) -> Owner | None:
-    """Return the owner that a data directory records. Raises PermissionError."""
-    with contextlib.suppress(FileNotFoundError, NotADirectoryError, msgspec.DecodeError):
-        return msgspec.json.decode((directory / OWNER_FILE).read_bytes(), type=Owner)
-    return None
 
 
 def check_data_directory(config: Config, path: str | Path | None, *, fresh: bool = False) -> None:
@@ -154,32 +138,6 @@ def take_output(config: Config) -> None:
         _take_output(config, _with_store(config, _local_owner(config, None)))
 
 
-def output_leases(config: Config, disk: Disk) -> Leases | None:
-    """Return the leases of a started cluster's output, unless that is in its data directory. Raises StoreError."""
-    from cluster.output.manifest import FOLDER
-
-    if _is_inside(disk, config):
-        return None
-    if config.store.url is None:
-        owner = recorded_owner(config.directory)
-    else:
-        from actors.storage.shared_store import read_document
-
-        stored = read_document(config, OWNER_FILE)
-        owner = msgspec.json.decode(stored, type=Owner) if stored else None
-    return _leases(disk, FOLDER, owner or Owner(config.name), config.output, OUTPUT_LIMITS)
-
-
-def rival_host(config: Config, disk: Disk) -> str | None:
-    """Return the machine of a cluster that has taken the output since this one started. Raises OSError."""
-    from cluster.output.manifest import FOLDER
-
-    if config.store.url is not None or _is_inside(disk, config):  # with a store, the output may be unreachable
-        return None
-    own, found = recorded_owner(config.directory), _read(disk, FOLDER)
-    return found.host if own and found and (own.id, own.host) != (found.id, found.host) else None
-
-
 def take_table(config: Config, lake: Disk, name: str) -> Leases | None:
     """Record the cluster as the owner of a configured table, and return its leases as `output_leases` does.
 
@@ -187,18 +145,18 @@ def take_table(config: Config, lake: Disk, name: str) -> Leases | None:
     """
     assert config.pipeline is not None
     owner, table = _with_store(config, _local_owner(config, None)), config.pipeline.tables[name]
-    if owner.id and (whole := _read(lake, LAKE_FOLDER)) and not _is_foreign(lake, whole, owner, config):
+    if owner.id and (whole := read_owner(lake, LAKE_FOLDER)) and not _is_foreign(lake, whole, owner, config):
         for one in config.pipeline.tables.keys() - set(lake.names(LAKE_FOLDER)):
-            _write(lake, f"{LAKE_FOLDER}/{one}", whole)
+            write_owner(lake, f"{LAKE_FOLDER}/{one}", whole)
         lake.remove(f"{LAKE_FOLDER}/{OWNER_FILE}")
     # Another cluster's table may have the name of these aggregates. The other derived names are reserved.
     names = [name, *(aggregate_name(name, period) for period in table.every if period not in ("1h", "1d"))]
     for one in names:
         _check_table(lake, one, owner, config)
     former, *_ = [_take(lake, f"{LAKE_FOLDER}/{one}", owner, config) for one in names]
-    if _is_inside(lake, config):
+    if is_inside(lake, config):
         return None
-    leases = _leases(lake, f"{LAKE_FOLDER}/{name}", owner, table, TABLE_LIMITS)
+    leases = leases_in(lake, f"{LAKE_FOLDER}/{name}", owner, table, TABLE_LIMITS)
     if owner.id:
         leases.begin(former.host if former and former.id != owner.id else None)
     return leases
@@ -212,7 +170,9 @@ def foreign_tables(config: Config, lake: Disk) -> list[str]:
     """
     owner = _with_store(config, _local_owner(config, None))
     _check(lake, LAKE_FOLDER, owner, config, str(lake), "pipeline.to")
-    records = {name: _read(lake, f"{LAKE_FOLDER}/{name}") for name in lake.names(LAKE_FOLDER) if name.isidentifier()}
+    records = {
+        name: read_owner(lake, f"{LAKE_FOLDER}/{name}") for name in lake.names(LAKE_FOLDER) if name.isidentifier()
+    }
     return [name for name, found in records.items() if found and _is_foreign(lake, found, owner, config)]
 
 
@@ -278,8 +238,8 @@ def _take_output(config: Config, owner: Owner) -> None:
                 "use a configuration with its name and store.url, or choose another output.path"
             )
         _check(disk, FOLDER, owner, config, str(disk), "output.path")
-        leases = _leases(disk, FOLDER, owner, config.output, OUTPUT_LIMITS)
-        has_lease, found = owner.id and not _is_inside(disk, config), _read(disk, FOLDER)
+        leases = leases_in(disk, FOLDER, owner, config.output, OUTPUT_LIMITS)
+        has_lease, found = owner.id and not is_inside(disk, config), read_owner(disk, FOLDER)
         if has_lease and found and found.directory and found.host != owner.host and (host := leases.probe()):
             raise ForeignDataError(
                 f"{disk} is being written by cluster {found.name!r} on {host}: stop it, or choose another output.path"
@@ -296,23 +256,16 @@ def _take_output(config: Config, owner: Owner) -> None:
         log.warning("cannot check the owner of output.path: %s", error)
 
 
-def _leases(disk: Disk, folder: str, owner: Owner, settings: object, limits: tuple[str, ...]) -> Leases:
-    from cluster.output.leases import Leases
-
-    key = owner.id and f"{owner.id}-{owner.inode}"  # a copy of the data directory has the same id
-    return Leases(disk, folder, key, {name: getattr(settings, name) for name in limits})
-
-
 def _check_table(lake: Disk, name: str, owner: Owner, config: Config) -> None:
     folder = f"{LAKE_FOLDER}/{name}"
-    if _read(lake, folder) is None and lake.names(name):
+    if read_owner(lake, folder) is None and lake.names(name):
         folder = LAKE_FOLDER
     _check(lake, folder, owner, config, f"table {name} in {lake}", "pipeline.to, or another name for the table")
 
 
 def _check(disk: Disk, folder: str, owner: Owner, config: Config, subject: str, setting: str) -> None:
     """Raise ForeignDataError if the record in `folder` is another cluster's."""
-    if (found := _read(disk, folder)) is not None and _is_foreign(disk, found, owner, config):
+    if (found := read_owner(disk, folder)) is not None and _is_foreign(disk, found, owner, config):
         place = f"{found.directory} on {found.host}" if found.directory else found.host
         raise ForeignDataError(
             f"{subject} belongs to cluster {found.name!r}, with data in {place}: choose another {setting}. "
@@ -322,35 +275,17 @@ def _check(disk: Disk, folder: str, owner: Owner, config: Config, subject: str, 
 
 def _take(disk: Disk, folder: str, owner: Owner, config: Config) -> Owner | None:
     """Record the owner in a folder that has passed `_check`, and return the former record."""
-    found, owner = _read(disk, folder), replace(owner, inode=0, file=None, file_directory=None)
+    found, owner = read_owner(disk, folder), replace(owner, inode=0, file=None, file_directory=None)
     if found != owner and owner.id:
-        if found is not None and found.id != owner.id and not _is_inside(disk, config):
+        if found is not None and found.id != owner.id and not is_inside(disk, config):
             text = "%s was written by a cluster %r with other data, on %s; continuing it"
             log.warning(text, disk, found.name, found.host)
-        _write(disk, folder, owner)
+        write_owner(disk, folder, owner)
     return found
 
 
-def _read(disk: Disk, folder: str) -> Owner | None:
-    with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
-        return msgspec.json.decode(disk.read(f"{folder}/{OWNER_FILE}"), type=Owner)
-    return None
-
-
-def _write(disk: Disk, folder: str, owner: Owner) -> None:
-    from cluster.output.disk import write_shared
-
-    write_shared(disk, folder, OWNER_FILE, msgspec.json.encode(owner))
-
-
-def _is_inside(disk: Disk, config: Config) -> bool:
-    from cluster.output.disk import LocalDisk
-
-    return isinstance(disk, LocalDisk) and disk.root.resolve().is_relative_to(config.directory.resolve())
-
-
 def _is_foreign(disk: Disk, found: Owner, owner: Owner, config: Config) -> bool:
-    return not _is_inside(disk, config) and not _continues(owner, found)
+    return not is_inside(disk, config) and not _continues(owner, found)
 
 
 def _continues(owner: Owner, found: Owner) -> bool:

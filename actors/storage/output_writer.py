@@ -37,11 +37,11 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from actors.process.logs import timestamp
-from actors.startup.owners import output_leases, rival_host
 from actors.storage.commit_records import CommitRecord, delete_records, open_record, read_record, recorded_files
 from actors.storage.damage import report_damage, withdraw_reports
 from actors.storage.database import Fenced, StoreError
 from actors.storage.output_storage import open_storage
+from actors.storage.owner_records import output_leases, rival_host
 from actors.storage.pauses import Pauses
 from actors.storage.waiting import STEP_S_MAX, StoreWait, must_wait
 from cluster.config import Config

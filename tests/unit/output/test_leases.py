@@ -9,9 +9,10 @@ import time
 
 import pytest
 
-from actors.startup.owners import output_leases, take_data
+from actors.startup.owners import take_data
 from actors.storage.output_storage import open_storage
 from actors.storage.output_writer import tidy_settings
+from actors.storage.owner_records import output_leases
 from actors.storage.waiting import once
 from cluster.config import config_from
 from cluster.output import leases

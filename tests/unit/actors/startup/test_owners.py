@@ -13,7 +13,8 @@ from actors.backup.making import make_backup
 from actors.backup.restoring import restore_backup
 from actors.pipeline.loader import Loader
 from actors.pipeline.owning import OwnTables
-from actors.startup.owners import ForeignDataError, foreign_tables, recorded_owner, take_data, take_output
+from actors.startup.owners import ForeignDataError, foreign_tables, take_data, take_output
+from actors.storage.owner_records import recorded_owner
 from actors.storage.store import CoordinatorStore
 from cluster.config import config_from, load_config
 from cluster.health.verdict import warnings_in
