@@ -8,6 +8,7 @@ async with launch(config) as broker:
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import secrets
 import time
@@ -21,6 +22,7 @@ from cluster.conditions.mutes import CACHED_S, Mute, MuteLogin, MuteState
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.helpers.timeouts import time_limit
 from cluster.language.why import judged
+from cluster.language.zones import Zones, zones_of
 from cluster.messages import Answer, OperatorRequest, Status, StatusRequest
 from cluster.messages.conditions import RetiredDevice, definition_warning
 from cluster.messages.documents import (
@@ -615,6 +617,11 @@ class Admin:
                 f"{name} does not run: {'it was removed' if condition is None else condition['reason']}"
             )
         return condition
+
+    async def zones(self, name: str) -> Zones | None:
+        """Return the zones that a condition watches with `in_zone`, or None. Iterating yields each `Zone`."""
+        packed = (await self._request("conditions", {"action": "zones", "name": name}))["zones"]
+        return zones_of(base64.b64decode(packed)) if packed else None
 
     async def undefine(self, name: str) -> None:
         """Remove a condition with its state and retained results. Raises KittiwakeError if it does not exist."""

@@ -22,6 +22,8 @@ from cluster.language.context import Context
 from cluster.language.counterexample import counterexample
 from cluster.language.covering import covers
 from cluster.language.fitting import Fit, Seen, fit_of
+from cluster.language.limits import DEFAULT_LIMITS
+from cluster.language.zones import split_zones
 from cluster.readings import FORMATS, Readings, TableOptions, open_readings
 from cluster.readings.dated import DatedReadings
 from cluster.readings.source import Publication, ReadingsError
@@ -80,6 +82,7 @@ def check(
     kittiwake check 'exists truck then silent 5m per truck at time' --against trucks.csv
     """
     try:
+        filter, zones = split_zones(filter)
         text, rule = read_subscription(filter)
         parsed = filter_in_context(text, context)
     except FilterError as error:
@@ -93,6 +96,10 @@ def check(
         click.echo(f"rule:    {rule.text}")
     for hint in subscription_hints(filter, None if config_path is None else _conditions_in(config_path)):
         click.echo(f"warning: {hint}", err=True)
+    if rule is not None and (problem := _condition_problem(filter)):
+        click.echo(f"warning: `condition define` refuses it: {problem}", err=True)
+    if rule is not None and rule.zone_test and not zones and against is not None:
+        raise CommandFailure("--against needs the zones themselves: write in_zone(lat, lon, @FILE)")
     if narrow is not None and rule is not None:
         raise CommandFailure("--covers compares filters, and FILTER has a rule")
     is_covered = narrow is None or _show_covering(parsed, narrow, context)
@@ -118,8 +125,19 @@ def check(
         from actors.commands.rule_trial import try_rule  # slow to import
 
         times = None if rule.at is not None else readings.times
-        has_failed |= not try_rule(parsed, rule, AcceptedReadings(readings), times, context)
+        has_failed |= not try_rule(parsed, rule, AcceptedReadings(readings), times, context, zones)
     ctx.exit(1 if has_failed else 0)
+
+
+def _condition_problem(text: str) -> str:
+    """Return which limit of conditions a valid subscription exceeds, or ""."""
+    from cluster.conditions.definition import read_definition  # slow to import
+
+    try:
+        read_definition("checked", text, (), DEFAULT_LIMITS)
+    except FilterError as error:
+        return "" if error.limit is None else error.reason
+    return ""
 
 
 def _dated(source: Readings, timing: TimeOptions, rule: ParsedRule | None) -> DatedReadings:

@@ -25,7 +25,12 @@ from cluster.rules.trial import Trial
 
 
 def try_rule(
-    filter: Filter, rule: ParsedRule, readings: Iterable[Publication], times: Times | None, context: Context
+    filter: Filter,
+    rule: ParsedRule,
+    readings: Iterable[Publication],
+    times: Times | None,
+    context: Context,
+    zones: bytes,
 ) -> bool:
     """Run the rule on the readings, and print its results and the number of skipped readings.
 
@@ -40,7 +45,7 @@ def try_rule(
         readings = readings if times.ascending else by_time(readings, times.at)
     defaults = FoldingSettings()
     limits = RuleLimits(defaults.keys, defaults.parts, defaults.forget_s * SECOND)
-    trial = Trial(rule, since_us, limits, RuleBudget(defaults.client_keys, defaults.client_bytes), context)
+    trial = Trial(rule, since_us, limits, RuleBudget(defaults.client_keys, defaults.client_bytes), context, zones)
     untimed, failure = 0, ""
     try:
         for reading in readings:

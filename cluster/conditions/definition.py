@@ -15,7 +15,7 @@ from cluster.language import FilterLimits, decode_normal, encode_normal
 from cluster.language.context import NEVER_TRUE, names_in
 from cluster.language.filter import read_filter
 from cluster.language.inputs import tree_inputs
-from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.limits import AREAS_BYTES, WIDEST_LIMITS, counted_bytes
 from cluster.language.normal import OneOf
 from cluster.language.normalise import normal_form
 from cluster.language.printer import text_of
@@ -33,10 +33,11 @@ from cluster.language.tree import (
     comparison,
     member_of,
 )
+from cluster.language.zones import has_zones, split_zones
 from cluster.messages import Definition
 from cluster.rules.keys import MAX_KEY_PARTS, AttributeKey
 from cluster.rules.parser import parse_rule
-from cluster.rules.subscription import read_lifetime, read_subscription
+from cluster.rules.subscription import ZONES_NEED_CONDITION, read_lifetime, read_subscription
 from cluster.wire.frames import Define
 from cluster.wire.reserved import check_tested
 from cluster.wire.results import (
@@ -53,10 +54,12 @@ from cluster.wire.results import (
 NAME: Final = re.compile(rf"(?!{SHARED_PREFIX})\w[\w.@:|/-]*")
 NAME_BYTES: Final = 100
 TEXT_BYTES: Final = 4096
-"""Maximum size of the text that defines a named rule, including its filter.
+"""Maximum size of the text that defines a named rule, with its filter. Areas have the same allowance as in filters.
 
 It is limited because every change sends all definitions to every connection point.
 """
+AREAS_TOTAL_BYTES: Final = 16 << 20
+"""For the same reason, the limit on the sum of `area_bytes` over all conditions."""
 MAX_SOURCES: Final = 16
 UNRESTRICTED: Final = "all"
 NOTICES: Final = ("restarted", "full", "forgotten", "retired", "ended")
@@ -68,14 +71,34 @@ _SHARED_BYTES = SHARED_ATTRIBUTE.encode()
 def read_definition(name: str, text: str, of: Iterable[str], limits: FilterLimits) -> Definition:
     """Parse and validate a named rule (condition) from `<filter> then <rule>`. Raises FilterError or RefusedError."""
     sources = tuple(sorted(set(of)))
-    check_request(Define(0, "define", name, text, list(sources)))
+    check_request(Define(0, "define", name, of=list(sources)))
+    text, zones = split_zones(text)
     _, past = split_past(text)
     if past is not None and past.before:
         raise FilterError("a condition cannot have 'before': give it a 'lifetime', or use a subscription")
     filter, rule = _canonical(text, limits, keeps_lifetime=True)
-    definition = Definition(name, filter, rule, sources, past="" if past is None else past.text)
+    definition = Definition(name, filter, rule, sources, past="" if past is None else past.text, zones=zones)
     check_subscription(definition, limits)
     return definition
+
+
+def with_zones(wanted: Definition, former: Definition | None) -> Definition:
+    """Give an edit the zones of its condition, if its text has only their digest. Raises RefusedError."""
+    test = None if wanted.zones else parse_rule(wanted.rule, WIDEST_LIMITS).zone_test
+    if test is None:
+        return wanted
+    known = former and parse_rule(former.rule, WIDEST_LIMITS).zone_test
+    if former is None or not known or known.digest != test.digest:
+        reason = (
+            f"{wanted.name!r} does not have the zones {test.digest!r}: give their file, as in_zone(lat, lon, @FILE)"
+        )
+        raise RefusedError(reason, code="zones")
+    return msgspec.structs.replace(wanted, zones=former.zones)
+
+
+def area_bytes(definition: Definition) -> int:
+    """Return the size of a condition's zones, and of the areas that make its text longer than TEXT_BYTES."""
+    return len(definition.zones) + max(len(definition.filter) + len(definition.rule) - TEXT_BYTES, 0)
 
 
 def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definition:
@@ -84,7 +107,6 @@ def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definit
     `receives` is the subscriber's receive permission. It is hashed into the condition's name, so only users with the
     same permission share state.
     """
-    _check_text(text)
     filter, rule = _canonical(text, limits, keeps_lifetime=False)
     filter = _without_carried(filter)
     name = SHARED_PREFIX + digest(msgspec.msgpack.encode((filter, rule, receives)))
@@ -132,7 +154,8 @@ def check_request(frame: Define) -> None:
     if frame.action != "list" and (frame.name or frame.action != "retire"):
         for name in (frame.name, *frame.of):
             _check_name(name)
-    _check_text(frame.filter)
+    if (size := len(frame.filter)) > TEXT_BYTES + AREAS_BYTES and not has_zones(frame.filter):
+        raise _too_long(size)
     if frame.severity not in (None, "", *SEVERITIES):
         raise RefusedError(f"a severity is one of {', '.join(SEVERITIES)}", code="severity")
     if frame.place not in (None, *PLACES):
@@ -151,13 +174,9 @@ def check_device(device: Mapping[str, object]) -> None:
         raise RefusedError("an integer that names a device must fit in 64 bits", code="name")
 
 
-def _check_text(text: str) -> None:
-    size = len(text.encode(errors="replace"))
-    if size > TEXT_BYTES:
-        raise FilterError(f"a condition or shared rule of {size} bytes, the limit is {TEXT_BYTES}", limit=TEXT_BYTES)
-    for name in names_in(text):
-        reason = f"${name} belongs to one client, so a condition or shared rule cannot use it"
-        raise FilterError(reason, position=text.find(f"${name}"))
+def _too_long(size: int) -> FilterError:
+    reason = f"a condition or shared rule of {size} bytes, the limit is {TEXT_BYTES}"
+    return FilterError(f"{reason}, plus {AREAS_BYTES} for areas", limit=TEXT_BYTES)
 
 
 def _check_name(name: str) -> None:
@@ -172,6 +191,9 @@ def _check_name(name: str) -> None:
 def _canonical(text: str, limits: FilterLimits, *, keeps_lifetime: bool) -> tuple[str, str]:
     """Return the canonical texts of the filter and the rule, so that equivalent spellings compare equal."""
     written, rule = read_subscription(text, limits)
+    for name in names_in(text):
+        reason = f"${name} belongs to one client, so a condition or shared rule cannot use it"
+        raise FilterError(reason, position=text.find(f"${name}"))
     filter = read_filter(written, limits)
     if rule is None:
         raise FilterError("a condition needs a rule, such as 'then when no2 > 40 per station'", position=len(text))
@@ -181,7 +203,11 @@ def _canonical(text: str, limits: FilterLimits, *, keeps_lifetime: bool) -> tupl
             raise FilterError(reason, limit=limits.name_bytes)
     if keeps_lifetime:
         rule = msgspec.structs.replace(rule, lifetime=read_lifetime(text)[0])
-    _check_text(f"{filter.text} then {rule.text}")
+    elif rule.zone_test is not None:
+        raise FilterError(ZONES_NEED_CONDITION)
+    size = counted_bytes(f"{filter.text} then {rule.text}", FilterLimits(text_bytes=TEXT_BYTES))
+    if size > TEXT_BYTES:
+        raise _too_long(size)
     return filter.text, msgspec.structs.replace(rule, shared=False).text
 
 

@@ -70,7 +70,8 @@ class Mute(msgspec.Struct, frozen=True):
         if self.scope not in ("all", attributes.get(SCOPE_ATTRIBUTE)):
             return bool(self.device) and named <= common  # two tenants' devices can have the same name
         # A topic or a client id can be a gateway's, so it stands for the device only if it has the device's name.
-        path = attributes.get("key") if PER_PUBLISHER in common else "topic" in common and attributes.get("topic")
+        publisher = attributes.get("key_1", attributes.get("key"))  # `in_zone` adds a second part
+        path = publisher if PER_PUBLISHER in common else "topic" in common and attributes.get("topic")
         levels = str(path).split("/") if path else []
         common.update(name for name in (*named, device_key) if name in attributes and str(attributes[name]) in levels)
         return named <= common or device_key in common

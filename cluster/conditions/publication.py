@@ -10,7 +10,8 @@ Results are retained so that a new subscriber learns the current state:
     retired         replaces the retained result that its attribute `state` names
     others          the latest per key
 
-Results other than active alarms expire after `folding.forget_s`, so that abandoned keys do not accumulate.
+Results other than active alarms expire after `folding.forget_s`, so that abandoned keys do not accumulate. Those of
+`in_zone` expire after a minute, because a fleet leaves far more zones than it is in.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.text import tree_of_text
 from cluster.messages import Definition
 from cluster.payloads.flattening import drop_excess
+from cluster.rules.expression import ZONE
 from cluster.rules.keys import AttributeKey, GridCell, key_of_values
 from cluster.rules.parser import parse_rule
 from cluster.wire.content import take_content
@@ -143,6 +145,8 @@ class ResultWriter:
             elif isinstance(part, GridCell):
                 south, west, north, east = part.box(int(value), int(next(values)))
                 named[part.latitude], named[part.longitude] = (south + north) / 2, (west + east) / 2
+        if (zone := next(values, None)) is not None:  # only `in_zone` adds a part to the key
+            named[ZONE] = zone
         return named
 
     def _valid_for_ms(self, facts: Facts, accepted_us: int, now_us: int) -> int:
@@ -151,7 +155,7 @@ class ResultWriter:
             return 0
         if facts.what in STARTS:
             return UNTIL_UNPUBLISHED
-        valid_for_ms = self._limits.forget_ms
+        valid_for_ms = EVICTED_RETAINED_MS if self._definition.zones else self._limits.forget_ms
         if rule.top is not None and isinstance(rule.within, int) and facts.what in ("reading", "left"):
             valid_for_ms = max(1, (accepted_us + rule.within - now_us) // 1000)
         return min(valid_for_ms, self._limits.valid_ms_max)

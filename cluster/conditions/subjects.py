@@ -9,6 +9,7 @@ from cluster.language.filter import read_filter
 from cluster.language.inputs import without_terms
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import OneOf
+from cluster.rules.expression import ZONE
 from cluster.rules.keys import AttributeKey, PublisherKey
 from cluster.rules.subscription import read_subscription
 
@@ -25,4 +26,6 @@ def subject_of(subscription: str) -> Subject:
     names = [part.name for part in parts if isinstance(part, AttributeKey)]
     if len(parts) == 1 and isinstance(parts[0], PublisherKey):
         names = [PER_PUBLISHER]
+    if rule and rule.zone_test:
+        names.append(ZONE)
     return (*names, *sorted(one.attribute for one in set.intersection(*fixed or [set()])))

@@ -18,6 +18,7 @@ from cluster.messages import MAIN_LISTENER, SDK_LISTENER
 
 def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
     from cluster.conditions.chains import check_sources
+    from cluster.conditions.definition import AREAS_TOTAL_BYTES, area_bytes
 
     most = config.folding.conditions
     if len(config.conditions) > most:
@@ -29,6 +30,9 @@ def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
             known[name] = config.definition(name)
         except (FilterError, RefusedError) as error:
             yield name, str(error)
+    if sum(map(area_bytes, known.values())) > AREAS_TOTAL_BYTES:
+        largest = max(known.values(), key=area_bytes)
+        yield largest.name, f"the zones and areas of all conditions take more than {AREAS_TOTAL_BYTES:,} bytes"
     for name in known if len(known) == len(config.conditions) else ():
         try:
             check_sources(known[name], known)

@@ -620,7 +620,7 @@ class Config(Settings, frozen=True):
 
     def definition(self, name: str) -> Definition:
         """Parse and validate the named rule `name` in the `conditions` section. Raises FilterError or RefusedError."""
-        from cluster.conditions.definition import read_definition  # most commands need no filter parser
+        from cluster.conditions.definition import read_definition, with_zones  # most commands need no filter parser
         from cluster.conditions.placement import check_place
 
         given = self.conditions[name]
@@ -628,7 +628,7 @@ class Config(Settings, frozen=True):
         read = read_definition(name, one.filter, [one.of] if isinstance(one.of, str) else one.of, self.filter_limits)
         definition = msgspec.structs.replace(read, kind="configured", severity=one.severity or "", place=one.place)
         check_place(definition)
-        return definition
+        return with_zones(definition, None)
 
     @property
     def directory(self) -> Path:

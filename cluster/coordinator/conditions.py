@@ -60,7 +60,7 @@ START_AGAIN_MS = 500
 class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The arguments of the `conditions` operator request."""
 
-    action: Literal["define", "replace", "remove", "list", "retire", "retired"] = "list"
+    action: Literal["define", "replace", "remove", "list", "retire", "retired", "zones"] = "list"
     name: str = ""
     text: str = ""
     of: list[str] = []
@@ -225,6 +225,8 @@ class ConditionKeeper:
         command = msgspec.json.decode(arguments or b"{}", type=ConditionsCommand)
         if command.action == "retired":
             return {"retired": self._shared.stored.retired}
+        if command.action == "zones":
+            return {"zones": self._list.by_name.get(command.name, Definition("")).zones}
         if command.action == "retire":
             return self._retire_for_operator(command, by)
         former = self._generation_of(command.name)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from cluster.conditions.asking import accepted_tree
 from cluster.conditions.chains import check_sources
-from cluster.conditions.definition import UNRESTRICTED
+from cluster.conditions.definition import AREAS_TOTAL_BYTES, UNRESTRICTED, area_bytes, with_zones
 from cluster.conditions.placement import check_place
 from cluster.config import Config
 from cluster.coordinator.divisions import parts_after
@@ -59,6 +59,7 @@ class DefinitionList:
             is_guest = users is not None and wanted.user not in users.users  # logged in by a token or a hook
             wanted = replace(wanted, receives=permission.receives, role=wanted.role if is_guest else "")
         former = self.by_name.get(wanted.name)
+        wanted = with_zones(wanted, former)
         if severity is None:
             severity = "" if former is None else former.severity
         wanted = replace(wanted, severity=severity, place=place or (former or wanted).place)
@@ -81,6 +82,7 @@ class DefinitionList:
                 how = _difference(former, wanted)
                 raise RefusedError(f"{wanted.name!r} is already defined, {how}; replace or remove it", code="exists")
         self._check_steps(wanted)
+        self._check_areas(wanted)
         check_sources(wanted, {one.name: one for one in self.by_name.values() if _may_read(permission, one)})
         if wanted.of:
             check_sources(wanted, self.by_name)  # a cycle may include conditions that the user cannot read
@@ -121,7 +123,7 @@ class DefinitionList:
         """Return the user's own conditions sorted by name, or all conditions if the user may change all."""
         permission = self._require_permission(asked)
         known = sorted(self.by_name.values(), key=lambda one: one.name)
-        return [one for one in known if permission.defines == "all" or one.user == permission.user]
+        return [replace(one, zones=b"") for one in known if permission.defines == "all" or one.user == permission.user]
 
     def _require_permission(self, asked: Definition) -> Permission:
         permission = self._permission(asked)
@@ -140,6 +142,14 @@ class DefinitionList:
         if user_limit is not None and held >= user_limit:
             reason = f"user {user!r} has {user_limit} conditions and shared rules, as many as its role allows"
             raise RefusedError(reason, code="too_many", limit=user_limit)
+
+    def _check_areas(self, wanted: Definition) -> None:
+        others = [one for one in self.by_name.values() if one.name != wanted.name]
+        size, used = area_bytes(wanted), sum(map(area_bytes, others))
+        held = sum(area_bytes(one) for one in others if one.user == wanted.user)
+        if size and not may_take(wanted.user, size, limit=AREAS_TOTAL_BYTES, used=used, held=held):
+            reason = f"the zones and areas of all conditions would take more than {AREAS_TOTAL_BYTES:,} bytes"
+            raise RefusedError(f"{reason}: simplify them", code="too_many", limit=AREAS_TOTAL_BYTES)
 
     def _check_steps(self, wanted: Definition) -> None:
         """Refuse a condition that makes the expressions of its owner's conditions too expensive."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Mapping
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -38,7 +38,7 @@ from cluster.language.expression import (
     ValueNode,
 )
 from cluster.language.normal import BOOL, NUMBER, STRING
-from cluster.language.predicates import COMPARE, kind_of, truth_of
+from cluster.language.predicates import COMPARE, kind_of, predicate_test
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Predicate, Scalar
 from cluster.language.variables import ContextName, bound_predicate, variables_of
 
@@ -192,17 +192,19 @@ def _arithmetic(calculate: Callable[[Any, Any], Any], left: Evaluator, right: Ev
 
 def _predicate(predicate: Predicate, context: Mapping[str, Scalar]) -> Callable[[Attributes], bool | None]:
     """Compile a filter predicate. It evaluates to unknown while one of its `$names` is unset or invalid."""
-    if not variables_of(predicate):
-        return partial(truth_of, predicate)
+    names = variables_of(predicate)
+    if not names:
+        return predicate_test(predicate)
 
-    def holds(attributes: Attributes) -> bool | None:
+    @lru_cache(1, typed=True)
+    def bound_test(*_values: Scalar | None) -> Callable[[Attributes], bool | None]:
         try:
             bound = bound_predicate(predicate, context)
         except FilterError:
-            return None
-        return None if bound is None else truth_of(bound, attributes)
+            bound = None
+        return (lambda _: None) if bound is None else predicate_test(bound)
 
-    return holds
+    return lambda attributes: bound_test(*map(context.get, names))(attributes)
 
 
 def is_empty_list(path: str, attributes: Attributes) -> bool:

@@ -61,6 +61,10 @@ class RuleFunction(msgspec.Struct, frozen=True):
     """The base of the values that only rules have (`rules/expression.py`). `str` gives their canonical text."""
 
 
+class RuleTest(RuleFunction, frozen=True):
+    """A rule function that is a condition. Its node is compared with `true`, which its text leaves out."""
+
+
 class Quantified(msgspec.Struct, frozen=True):
     """The three-valued OR (`any`) or AND (`all`) of a comparison over the values of the one Element in it."""
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from cluster.language import geo
 from cluster.language.normal import ABSENT, BOOL, NULL, NUMBER, STRING
 from cluster.language.patterns import string_test
-from cluster.language.polygon import area_of
+from cluster.language.polygon import Area, area_of
 from cluster.language.tree import (
     Comparison,
     GeoPredicate,
@@ -43,7 +44,14 @@ _TESTED = {
 }
 
 
-def truth_of(tree: Predicate, attributes: Mapping[str, object]) -> bool | None:
+def predicate_test(tree: Predicate) -> Callable[[Mapping[str, object]], bool | None]:
+    """Return `truth_of` for one predicate. The result holds the predicate's area, so that it is parsed only once."""
+    if isinstance(tree, WithinPolygon):
+        return partial(truth_of, tree, _held=area_of(tree.area))
+    return partial(truth_of, tree)
+
+
+def truth_of(tree: Predicate, attributes: Mapping[str, object], _held: Area | None = None) -> bool | None:
     """Return True, False, or None for unknown."""
     if isinstance(tree, Comparison):
         value = attributes.get(tree.attribute, _NOTHING)

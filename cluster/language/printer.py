@@ -26,6 +26,7 @@ from cluster.language.expression import (
     PresentValue,
     Quantified,
     RuleFunction,
+    RuleTest,
     Tested,
 )
 from cluster.language.lexer import KEYWORDS, PLAIN_NAME, PLAIN_PATH
@@ -177,6 +178,8 @@ def _text(node: Node) -> tuple[str, int]:
             return "-" + _inside(node.right, _FACTOR), _FACTOR
         # Operators associate to the left, so a right operand of the same precedence needs parentheses: a - (b - c).
         return f"{_inside(node.left, level)} {node.operator} {_inside(node.right, level + 1)}", level
+    if isinstance(node, Compared) and isinstance(node.left, RuleTest):
+        return str(node.left), _COMPARE
     if isinstance(node, Compared):
         return f"{_inside(node.left, _ADD)} {node.operator} {_inside(node.right, _ADD)}", _COMPARE
     if isinstance(node, Tested):

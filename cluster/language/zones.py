@@ -40,6 +40,8 @@ PROPERTIES_MAX: Final = 100
 PROPERTIES_BYTES: Final = 8192
 """The limits on the properties of one zone, which each of its results carries."""
 
+DIGEST: Final = re.compile("[0-9a-f]{32}")
+
 _PREFIX = "zones:"
 _LITERAL = re.compile(
     rf"""\bin_zone \s*+ \( (?: [^()"`]++ | `[^`]*+` )*+ "(?P<literal> {_PREFIX} [A-Za-z0-9+/=]*+ )" """, re.VERBOSE
@@ -73,6 +75,10 @@ def zones_literal(zones: Iterable[Zone]) -> str:
         ]
     )
     zones_of(packed)
+    return _literal(packed)
+
+
+def _literal(packed: bytes) -> str:
     return f'"{_PREFIX}{binascii.b2a_base64(packed, newline=False).decode()}"'
 
 
@@ -90,6 +96,11 @@ def split_zones(text: str) -> tuple[str, bytes]:
     except binascii.Error as error:
         raise FilterError(f"the zones are damaged: {error}", position=found.start()) from error
     return text[: found.start("literal")] + zones_of(packed).digest + text[found.end("literal") :], packed
+
+
+def join_zones(text: str, packed: bytes) -> str:
+    """Reverse `split_zones`."""
+    return text.replace(f', "{zones_of(packed).digest}")', f", {_literal(packed)})", 1) if packed else text
 
 
 class Zones:
@@ -110,6 +121,11 @@ class Zones:
                 grid, entry = self._grids.setdefault(size, {}), (west, south, east, north, zone.name)
                 for cell in product({int(west // size), int(east // size)}, {int(south // size), int(north // size)}):
                     grid.setdefault(cell, []).append(entry)
+
+    @property
+    def size(self) -> int:
+        """The estimated memory in bytes, once every zone has been tested."""
+        return 3 * len(self.packed) + 1500 * len(self)
 
     def __len__(self) -> int:
         return len(self._zones)
@@ -150,13 +166,9 @@ class Zones:
 _in_use: WeakValueDictionary[str, Zones] = WeakValueDictionary()
 
 
-def digest_of(packed: bytes) -> str:
-    return sha256(packed).hexdigest()[:32]
-
-
 def zones_of(packed: bytes) -> Zones:
     """Unpack a set of zones, unless a caller still holds it. Raises FilterError."""
-    digest = digest_of(packed)
+    digest = sha256(packed).hexdigest()[:32]
     if (zones := _in_use.get(digest)) is None:
         zones = _in_use[digest] = Zones(packed, digest)
     return zones

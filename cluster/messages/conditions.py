@@ -78,6 +78,8 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
     first_receives: str = ""
     """The `receives` with which this generation began, once it has been edited without a restart; until then ""."""
     place: str = "cluster"  # or "gateways", which then summarise their own readings for it
+    zones: bytes = b""
+    """The packed zones whose digest the rule's `in_zone` has (`language/zones.py`)."""
 
     @property
     def revision(self) -> str:

@@ -21,6 +21,7 @@ See docs/reference/rules.md for the language.
     windows            sliding windows and other accumulators
     compiled           compiles expressions to functions
     condition          the `when` rule
+    zone_alarm         the `when` rule with `in_zone`
     silence            the `silent` rule
     top                the `top` rule
     quota              the `at_most` rule

@@ -18,13 +18,14 @@ from cluster.rules.rows import RuleInput, RuleResult, decode_attributes
 from cluster.rules.running import RunningRule
 from cluster.rules.silence import SILENT, WATCHED, SilenceRow, WatchedRow
 from cluster.rules.table import AnyRow
+from cluster.rules.zone_alarm import ZoneRow, ZoneRule
 from cluster.wire.results import NOTE_ATTRIBUTE, SEVERITY_NOTE
 
 
 def can_carry(old: ParsedRule, new: ParsedRule) -> bool:
     """Return whether both rules are alarms without a lifetime that have the same keys and the same source of time."""
     are_alarms = all(one.rule in ("when", "silent") and one.lifetime is None for one in (old, new))
-    return are_alarms and (old.per, old.at) == (new.per, new.at)
+    return are_alarms and (old.per, old.at, old.zone_test is None) == (new.per, new.at, new.zone_test is None)
 
 
 class CarriedState:
@@ -33,6 +34,7 @@ class CarriedState:
     Args:
         admits: The new filter, if it has changed. A key whose newest reading fails it is dropped.
         keeps_history: False if a key's earlier readings may fail the new filter although its newest one passes.
+        zones: The packed zones of the new rule. A device keeps its state in each zone whose name remains.
     """
 
     def __init__(
@@ -43,6 +45,7 @@ class CarriedState:
         admits: Callable[[dict[str, Any]], bool | None] | None,
         *,
         keeps_history: bool,
+        zones: bytes = b"",
     ) -> None:
         self._old, self._new, self._now_us = former.parsed, parsed, now_us
         self._admits, self._keeps_history = admits, keeps_history
@@ -51,7 +54,8 @@ class CarriedState:
         self._reads_other_values = value_needs(former.parsed) != value_needs(parsed)
         self._former_alarms = _active_alarms(former)
         state = self._state = former.head()  # the saved state without the keys' state (rows), which is added below
-        fresh = RunningRule(parsed, now_us - state.skew_us, former.limits)  # it has a row for each key in `expect`
+        fresh = RunningRule(parsed, now_us - state.skew_us, former.limits, zones=zones)  # with the keys of `expect`
+        self._new_rule = fresh.table.rule
         state.query, state.timelines = parsed.text, dict(former.timelines)
         state.waiting = [(at_us, reading) for at_us, reading in former.waiting() if self._is_admitted(reading)]
         state.clocks = dict(former.clocks)
@@ -96,6 +100,8 @@ class CarriedState:
 
     def _convert_row(self, row: AnyRow, now_us: int, *, is_expected: bool) -> AnyRow | None:
         """Convert a key's row, or return None to drop the key. `now_us` is on the key's timeline."""
+        if isinstance(row, ZoneRow):
+            return self._convert_visits(row)
         # An edit may add or remove `when` or `silent`, so build the state of both, and keep what the new rule needs.
         if isinstance(row, WatchedRow):
             condition, silence = row.condition, row.silence
@@ -123,16 +129,27 @@ class CarriedState:
             return silence
         return WatchedRow(row.time_us, min(condition.due_us, silence.due_us), condition=condition, silence=silence)
 
-    def _convert_condition(self, rule: ConditionRule, row: ConditionRow) -> None:
+    def _convert_visits(self, row: ZoneRow) -> ZoneRow | None:
+        assert isinstance(self._new_rule, ZoneRule), "both rules have zones, or neither"
+        if row.newest is None or not self._is_admitted(row.newest):
+            return None
+        self._new_rule.adopt(row, self._shift_times, needs_proof=self._reads_other_values or not self._keeps_history)
+        return row
+
+    def _shift_times(self, row: ConditionRow) -> None:
         old, new = self._old, self._new
         if row.state == PENDING:
             row.report_us += (new.lasting or 0) - (old.lasting or 0)
         elif row.state == ENDING:
             row.report_us += (new.ended_for or 0) - (old.ended_for or 0)
+        if not self._keeps_history:
+            row.since_us = row.time_us
+
+    def _convert_condition(self, rule: ConditionRule, row: ConditionRow) -> None:
+        self._shift_times(row)
         if self._keeps_history:
             rule.adopt(row, self._old_when, needs_proof=self._reads_other_values)
         else:
-            row.since_us = row.time_us
             rule.adopt(row, None, needs_proof=True)
 
 

@@ -3,6 +3,9 @@
 Evaluation uses the three-valued logic of filters: None means unknown, and results from an absent, null or mistyped
 attribute. A compiled function takes the reading's attributes and `memory`, the key's list of accumulators, which
 `RowMemory` updates. For `mean(x, 5m) > last(y)`, for example, it is [SlidingWindow, NewestValue].
+
+Unlike in a filter, coordinates that are no position (`geo.is_position`) count as null: a geographic function is then
+unknown, and the functions of earlier readings remember neither coordinate.
 """
 
 from __future__ import annotations
@@ -14,13 +17,27 @@ from cluster.language import geo
 from cluster.language.compiler import Compiler
 from cluster.language.context import Context
 from cluster.language.expression import (
+    ConditionNode,
+    Constant,
     Node,
+    Placed,
     RuleFunction,
+    ValueNode,
     walk,
 )
-from cluster.language.tree import Scalar
+from cluster.language.tree import GeoPredicate, Scalar
 from cluster.language.variables import ContextName
-from cluster.rules.expression import Aggregate, Distance, HowMany, LastTold, LastValue, RowFunction, Selected
+from cluster.rules.expression import (
+    Aggregate,
+    Distance,
+    HowMany,
+    InZone,
+    LastTold,
+    LastValue,
+    RowFunction,
+    Selected,
+    position_names,
+)
 from cluster.rules.spans import ReadingCount, length_of
 from cluster.rules.windows import (
     NEVER,
@@ -37,6 +54,9 @@ Attributes = Mapping[str, Any]
 Memory = list[Accumulator]
 Evaluator = Callable[[Attributes, Memory], Any]
 
+INSIDE = "\0inside"
+"""The attribute in which `zone_alarm.py` passes the value of `in_zone` for one zone."""
+
 
 class RowMemory(Compiler):
     """Compiles a rule's expressions, and updates the per-key state of their functions such as `last` and `mean`.
@@ -51,6 +71,7 @@ class RowMemory(Compiler):
     def __init__(self, *nodes: Node | None, limit: int, context: Context, decides_empty: bool = False) -> None:
         super().__init__(context, decides_empty=decides_empty)
         self._limit = limit
+        self.positions = position_names(*nodes)
         self._functions: list[RowFunction] = []  # the distinct stateful calls; a key's memory has one item for each
         self._index_of: dict[str, int] = {}  # the index in `_functions`, by `_accumulator_name`
         for node in walk(*nodes):
@@ -81,6 +102,13 @@ class RowMemory(Compiler):
             return self.compile(function.condition)
         return None
 
+    def without_lost_fixes(self, attributes: Attributes) -> Attributes:
+        """Return the same object, or a copy with null for the pairs of coordinates that are no position."""
+        for latitude, longitude in self.positions:
+            if not geo.is_position(attributes.get(latitude), attributes.get(longitude)):
+                attributes = {**attributes, latitude: None, longitude: None}
+        return attributes
+
     def new(self) -> Memory:
         return [_new_accumulator(function) for function in self._functions]
 
@@ -91,6 +119,8 @@ class RowMemory(Compiler):
 
     def add(self, memory: Memory, attributes: Attributes, at_us: int) -> None:
         """Update a key's windows, totals and last values with a reading. Raises RefusedError if `how_many` is full."""
+        if self.positions:
+            attributes = self.without_lost_fixes(attributes)
         for accumulator, function, operand in zip(memory, self._functions, self._operands, strict=True):
             if type(function) is Aggregate:
                 value = accepted(function.function, 1 if operand is None else operand(attributes, memory))
@@ -171,9 +201,31 @@ class RowMemory(Compiler):
 
     # Compilation ---------------------------------------------------------------------------------------------------
 
+    def _condition(self, node: ConditionNode) -> Evaluator:
+        holds = super()._condition(node)
+        if not (isinstance(node, Placed) and isinstance(node.predicate, GeoPredicate)):
+            return holds
+        latitude, longitude = node.predicate.latitude, node.predicate.longitude
+        return lambda attributes, memory: (
+            holds(attributes, memory) if geo.is_position(attributes.get(latitude), attributes.get(longitude)) else None
+        )
+
+    def _position(self, *end: ValueNode) -> Evaluator:
+        """Compile one end of a distance. A point that the user gives may be 0, 0."""
+        latitude, longitude = map(self._value, end)
+        is_given = all(isinstance(one, Constant | ContextName) for one in end)
+
+        def position(attributes: Attributes, memory: Memory) -> tuple[float, float] | None:
+            pair = latitude(attributes, memory), longitude(attributes, memory)
+            return pair if geo.is_position(*pair) or (is_given and pair == (0, 0)) else None
+
+        return position
+
     def _rule_function(self, node: RuleFunction) -> Evaluator:
         if isinstance(node, Distance):
-            return _distance(node, self._context)
+            return _distance(*(self._position(*end) for end in node.ends))
+        if isinstance(node, InZone):
+            return lambda attributes, memory: attributes.get(INSIDE)
         if isinstance(node, Selected):
             selected, holds = self._value(node.operand), self._condition(node.condition)
             return lambda attributes, memory: selected(attributes, memory) if holds(attributes, memory) else None
@@ -234,17 +286,9 @@ def accepted(function: str, value: Any) -> Any:
     return value if type(value) is float or type(value) is int or function in ("first", "last", "previous") else None
 
 
-def _distance(node: Distance, context: Context) -> Evaluator:
-    def degrees(written: float | ContextName) -> Any:
-        return context.get(written.name) if isinstance(written, ContextName) else written
-
+def _distance(one_end: Evaluator, other_end: Evaluator) -> Evaluator:
     def distance(attributes: Attributes, memory: Memory) -> float | None:
-        here: tuple[Any, Any] = attributes.get(node.latitude), attributes.get(node.longitude)
-        there = degrees(node.to_latitude), degrees(node.to_longitude)
-        return geo.metres_between(*here, *there) if _is_place(*here) and _is_place(*there) else None
+        here, there = one_end(attributes, memory), other_end(attributes, memory)
+        return geo.metres_between(*here, *there) if here and there else None
 
     return distance
-
-
-def _is_place(latitude: Any, longitude: Any) -> bool:
-    return type(latitude) in (int, float) and type(longitude) in (int, float) and geo.is_place(latitude, longitude)

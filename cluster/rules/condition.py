@@ -88,11 +88,14 @@ class ConditionRule(ExpressionRule):
         return ConditionRow(time_us=at_us, memory=self._memory.new())
 
     def take(self, row: ConditionRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
-        row.newest = arrival
+        former, row.newest = row.newest, arrival
         if self._memory.is_stateful:
             self._memory.expire(row.memory, at_us)
             self._memory.add(row.memory, attributes, at_us)
-        return self._evaluate(row, attributes, at_us)
+        results = self._evaluate(row, attributes, at_us)
+        if former and self._memory.positions and not results and self._when(attributes, row.memory) is None:
+            row.newest = former  # a later result must have the last position, and not this lost fix
+        return results
 
     def take_quiet(
         self, row: ConditionRow | None, arrival: RuleInput, attributes: dict[str, Any], at_us: int
@@ -100,7 +103,7 @@ class ConditionRule(ExpressionRule):
         if row is None:  # an unknown result would count as a skipped reading
             return 0 if self._when(attributes, _NO_MEMORY) is False else None
         former = row.newest
-        if former is None:
+        if former is None or (self._memory.positions and self._when(attributes, _NO_MEMORY) is None):
             return None
         if row.state == OFF:
             is_unchanged = self._when(attributes, _NO_MEMORY) is not True
@@ -138,6 +141,10 @@ class ConditionRule(ExpressionRule):
         self._memory.add(row.memory, attributes, row.time_us)
         if former is not None:
             self._memory.inherit(row.memory, former._memory, memory)
+        self.reconsider(row, attributes, needs_proof=needs_proof)
+
+    def reconsider(self, row: ConditionRow, attributes: Attributes, *, needs_proof: bool) -> None:
+        """Evaluate the newest reading again after an edit, without emitting results."""
         if needs_proof and self._when(attributes, row.memory) is not True:
             row.state, row.report_us = OFF, NEVER
         self._evaluate(row, attributes, row.time_us)

@@ -32,7 +32,7 @@ from cluster.language.patterns import MATCHES, literal_pieces, passes
 from cluster.language.terms import term_of
 from cluster.language.text import template_of_text
 from cluster.language.variables import variables_of
-from cluster.rules.needs import expressions_of
+from cluster.rules.expression import Distance
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.parser import parse_rule
 
@@ -115,8 +115,9 @@ def _normalised(node: tree.Tree) -> NormalForm:
 
 
 def _rule_cost(rule: ParsedRule | None) -> tuple[int, int]:
-    nodes = () if rule is None else expressions_of(rule)
-    return max(sum(map(steps_of_node, nodes)) - FREE_RULE_STEPS, 0), sum(map(_passes, nodes))
+    nodes = () if rule is None else rule.expressions
+    free = FREE_RULE_STEPS + 4 * sum(isinstance(one, Distance) for one in walk(*nodes))  # plain operands cost nothing
+    return max(sum(map(steps_of_node, nodes)) - free, 0), sum(map(_passes, nodes))
 
 
 def _passes(node: Node) -> int:

@@ -8,7 +8,8 @@
     last(temp where k == 1)   `where` selects the readings that a function sees
     how_many(sensor, no2 > 4) the number of sensors whose latest reading satisfies the optional condition
     told(no2)                 the value at the time of the key's last result
-    distance(lat, lon, 40.4, -3.7)   the distance to a point, in metres
+    distance(lat, lon, 40.4, -3.7)   the distance between two positions, in metres
+    in_zone(lat, lon, "DIGEST")      whether the position is in a zone, for each zone of a set (`zone_alarm.py`)
 
 `compiled.py` evaluates the nodes.
 """
@@ -18,28 +19,47 @@ from __future__ import annotations
 from cluster.language.expression import (
     ConditionNode,
     Node,
+    Placed,
+    PresentValue,
     RuleFunction,
+    RuleTest,
     ValueNode,
     walk,
 )
 from cluster.language.printer import expression_text, literal_text, name_text
-from cluster.language.variables import ContextName
+from cluster.language.tree import GeoPredicate
 from cluster.rules.spans import ReadingCount, span_text
 
 AGGREGATES = ("mean", "min", "max", "sum", "count", "first", "last", "increase")
+ZONE = "zone"
+"""The attribute that names the zone in a result of `in_zone`. The zone's properties are `zone.NAME`."""
 
 
 class Distance(RuleFunction, frozen=True):
-    """`distance(latitude, longitude, to_latitude, to_longitude)`: metres from the reading's location to a point."""
+    """`distance(latitude, longitude, to_latitude, to_longitude)`: the metres between two positions."""
+
+    latitude: ValueNode
+    longitude: ValueNode
+    to_latitude: ValueNode
+    to_longitude: ValueNode
+
+    @property
+    def ends(self) -> tuple[tuple[ValueNode, ValueNode], ...]:
+        return (self.latitude, self.longitude), (self.to_latitude, self.to_longitude)
+
+    def __str__(self) -> str:
+        return f"distance({', '.join(expression_text(one) for end in self.ends for one in end)})"
+
+
+class InZone(RuleTest, frozen=True):
+    """`in_zone(latitude, longitude, "DIGEST")`. The zones are stored beside the text (`language/zones.py`)."""
 
     latitude: str
     longitude: str
-    to_latitude: float | ContextName
-    to_longitude: float | ContextName
+    digest: str
 
     def __str__(self) -> str:
-        place = f"{literal_text(self.to_latitude)}, {literal_text(self.to_longitude)}"
-        return f"distance({name_text(self.latitude)}, {name_text(self.longitude)}, {place})"
+        return f"in_zone({name_text(self.latitude)}, {name_text(self.longitude)}, {literal_text(self.digest)})"
 
 
 class LastValue(RuleFunction, frozen=True):
@@ -99,6 +119,24 @@ class HowMany(RuleFunction, frozen=True):
 
 
 RowFunction = LastValue | LastTold | Aggregate | HowMany
+
+
+def position_names(*nodes: Node | None) -> list[tuple[str, str]]:
+    """Return the pairs of attributes that the expressions use as a latitude and a longitude."""
+    pairs: list[tuple[str, str]] = []
+    for node in walk(*nodes):
+        if isinstance(node, Distance):
+            pairs += ((_attribute_of(latitude), _attribute_of(longitude)) for latitude, longitude in node.ends)
+        elif isinstance(test := node.predicate if isinstance(node, Placed) else node, GeoPredicate | InZone):
+            pairs.append((test.latitude, test.longitude))
+    return [pair for pair in dict.fromkeys(pairs) if all(pair)]
+
+
+def _attribute_of(node: Node | None) -> str:
+    """Return the attribute whose present, earlier or mean value a node is, or ""."""
+    if isinstance(node, Aggregate | Selected):
+        return _attribute_of(node.operand)
+    return node.name if isinstance(node, PresentValue | LastValue | LastTold) else ""
 
 
 def is_stateful(*nodes: Node | None) -> bool:

@@ -9,7 +9,9 @@ from __future__ import annotations
 from cluster.errors import FilterError
 from cluster.language import tree
 from cluster.language.expression import (
+    Compared,
     ConditionNode,
+    Constant,
     Node,
     PresentValue,
     ValueNode,
@@ -20,7 +22,8 @@ from cluster.language.lexer import tokens_of
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.parser import Parser, built_at
 from cluster.language.tree import Scalar
-from cluster.language.variables import predicate_of
+from cluster.language.variables import ContextName, predicate_of
+from cluster.language.zones import DIGEST
 from cluster.rules import expression
 from cluster.rules.durations import SECOND, microseconds
 from cluster.rules.expression import (
@@ -28,6 +31,7 @@ from cluster.rules.expression import (
     Aggregate,
     Distance,
     HowMany,
+    InZone,
     LastTold,
     LastValue,
     RowFunction,
@@ -35,7 +39,7 @@ from cluster.rules.expression import (
 )
 from cluster.rules.spans import MAX_MONTHS, MAX_READINGS, Months, ReadingCount, Span
 
-FUNCTIONS = ("distance", "previous", "told", "how_many", *AGGREGATES)
+FUNCTIONS = ("distance", "in_zone", "previous", "told", "how_many", *AGGREGATES)
 MAX_DURATION_US = 31 * 86_400 * SECOND
 COUNTED_UNITS: dict[str, tuple[type[ReadingCount | Months], int]] = {
     "reading": (ReadingCount, 1),
@@ -151,17 +155,56 @@ class ExpressionParser(Parser[ConditionNode]):
             raise FilterError("unknown function 'number' (to count distinct values, use how_many)", position=position)
         if name not in FUNCTIONS:
             return super()._function(name, position, depth)
-        if name == "distance":
-            arguments = self._geo_arguments(name, 2)
-            built_at(position, predicate_of, tree.NearPoint, *arguments, 0)  # validates the coordinates
-            return Distance(*arguments)
         self.expect("(")
         found = self._call(name, depth)
         self.expect(")")
         return found
 
+    def _condition(self, node: ConditionNode | ValueNode, position: int) -> ConditionNode:
+        return Compared("==", node, Constant(True)) if isinstance(node, InZone) else super()._condition(node, position)
+
+    def _value(self, node: ConditionNode | ValueNode, position: int) -> ValueNode:
+        if isinstance(node, InZone):
+            raise FilterError("expected a value here, but in_zone is a condition", position=position)
+        return super()._value(node, position)
+
+    def _distance(self, depth: int) -> Distance:
+        self._values -= 4  # the function with four plain operands counts as one value
+        position, operands = self.position, [self._coordinate(depth)]
+        while len(operands) < 4:
+            self.expect(",")
+            operands.append(self._coordinate(depth))
+        found = Distance(*operands)
+        for end in found.ends:  # validate the constants
+            degrees = (one.value if isinstance(one, Constant) else ContextName("any") for one in end)
+            built_at(position, predicate_of, tree.NearPoint, "latitude", "longitude", *degrees, 0)
+        return found
+
+    def _coordinate(self, depth: int) -> ValueNode:
+        position = self.position
+        operand = _single(self._sum(depth), position)
+        if isinstance(operand, Constant) and isinstance(operand.value, str | bool):
+            raise FilterError("distance needs numbers here", position=position)
+        return self._numeric(operand, position)
+
+    def _in_zone(self) -> InZone:
+        latitude = self.name()
+        self.expect(",")
+        longitude = self.name()
+        self.expect(",")
+        position, digest = self.position, self.literal()
+        if not (isinstance(digest, str) and DIGEST.fullmatch(digest)):
+            raise FilterError(
+                "in_zone needs a file of zones, as in in_zone(lat, lon, @zones.geojson)", position=position
+            )
+        return InZone(latitude, longitude, digest)
+
     def _call(self, name: str, depth: int) -> ValueNode:
         """Parse the arguments between a function's parentheses."""
+        if name == "distance":
+            return self._distance(depth)
+        if name == "in_zone":
+            return self._in_zone()
         if name == "told":
             return LastTold(self.name())
         if name == "how_many":

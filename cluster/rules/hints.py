@@ -46,6 +46,7 @@ from cluster.language.printer import expression_text, literal_text, name_text, t
 from cluster.language.terms import condition_of, term_of, tested_term, tree_of_condition
 from cluster.language.text import template_of_text
 from cluster.language.tree import Comparison, Membership, StringMatch, Tree
+from cluster.language.zones import split_zones
 from cluster.rules.expression import Aggregate, HowMany, LastTold, LastValue
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.subscription import read_subscription
@@ -57,7 +58,7 @@ Linear = dict[ValueNode | None, Fraction]
 
 def subscription_hints(text: str, conditions: Collection[str] | None = None) -> list[str]:
     """Return the warnings about a valid subscription. `conditions` names the defined conditions, if known."""
-    written, rule = read_subscription(text, WIDEST_LIMITS)
+    written, rule = read_subscription(split_zones(text)[0], WIDEST_LIMITS)
     filter = filter_tree(written)
     hints = filter_hints(filter, conditions)
     tests: list[Node | None] = [

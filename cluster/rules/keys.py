@@ -117,15 +117,10 @@ class Per(msgspec.Struct, frozen=True):
                     return None
                 values.append(_plain(value) if type(value) is float else value)
             elif type(part) is GridCell:
-                latitude, longitude = attributes.get(part.latitude), attributes.get(part.longitude)
-                if type(latitude) not in (int, float) or type(longitude) not in (int, float):
+                if not geo.is_position(attributes.get(part.latitude), attributes.get(part.longitude)):
                     return None
-                assert latitude is not None
-                assert longitude is not None
-                if not geo.is_place(latitude, longitude):
-                    return None
-                row = part.row(latitude)
-                values += (row, part.column(row, longitude))
+                row = part.row(attributes[part.latitude])
+                values += (row, part.column(row, attributes[part.longitude]))
             else:
                 values.append(publisher)
         return _encode(values)

@@ -12,6 +12,7 @@ from cluster.rules.report import ReportRule, RunningReportRule
 from cluster.rules.rows import RuleLimits, RuleType
 from cluster.rules.silence import SilenceRule, WatchedConditionRule
 from cluster.rules.top import TopRule
+from cluster.rules.zone_alarm import ZoneRule
 
 
 def states_of(parsed: ParsedRule) -> list[str]:
@@ -22,6 +23,8 @@ def states_of(parsed: ParsedRule) -> list[str]:
 
 def rule_of(parsed: ParsedRule, limits: RuleLimits, context: Context) -> RuleType:
     """Return the object that evaluates this kind of rule."""
+    if parsed.zone_test is not None:
+        return ZoneRule(parsed, limits, context)
     if parsed.rule == "when":
         if parsed.silent is None:
             return ConditionRule(parsed, limits, context)

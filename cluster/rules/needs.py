@@ -29,9 +29,10 @@ from cluster.language.tree import KindTest, Membership, attributes_of
 from cluster.language.variables import ContextName
 from cluster.rules.compiled import RowMemory
 from cluster.rules.durations import SECOND
-from cluster.rules.expression import Aggregate, Distance, HowMany, LastTold, LastValue, Selected, is_stateful
+from cluster.rules.expression import Aggregate, HowMany, InZone, LastTold, LastValue, Selected, is_stateful
 from cluster.rules.keys import AttributeKey, GridCell
 from cluster.rules.parsed import ParsedRule
+from cluster.rules.skips import value_text
 from cluster.rules.windows import NEVER
 
 VALUE = BOOL | NUMBER | STRING  # the bitmask of all types except null
@@ -41,12 +42,6 @@ SKEW_US = 60 * SECOND
 _KINDS: dict[type, int] = {bool: BOOL, int: NUMBER, float: NUMBER, str: STRING}
 _UNORDERED = ("mean", "min", "max", "sum", "count")
 """The aggregates whose value does not depend on the order of their readings."""
-
-
-def expressions_of(parsed: ParsedRule) -> list[Node]:
-    aggregates = [shown.aggregate for shown in parsed.show or ()]
-    nodes = (parsed.when, parsed.until, parsed.only, parsed.urgent, parsed.by, *aggregates)
-    return [node for node in nodes if node is not None]
 
 
 def key_needs(parsed: ParsedRule) -> dict[str, int]:
@@ -63,7 +58,7 @@ def key_needs(parsed: ParsedRule) -> dict[str, int]:
 def value_needs(parsed: ParsedRule) -> dict[str, int]:
     """Return the attributes that the rule's expressions read, each with the bitmask of the types that they accept."""
     needs = {name: VALUE for name in (parsed.distinct, parsed.latest) if name is not None}
-    for node in expressions_of(parsed):
+    for node in parsed.expressions:
         for name, kinds in _reads(node, NUMBER if node is parsed.by else VALUE):
             needs[name] = needs.get(name, 0) | kinds
     return needs
@@ -77,7 +72,7 @@ def _reads(node: Node, kinds: int) -> Iterator[tuple[str, int]]:
             return
         case Element():
             yield node.path, kinds
-        case Distance():
+        case InZone():
             yield from ((node.latitude, NUMBER), (node.longitude, NUMBER))
         case Placed(KindTest() as test):
             yield test.attribute, ANY_KIND if test.kind == "missing" else VALUE
@@ -121,7 +116,7 @@ def fit_with_rule(fit: Fit, parsed: ParsedRule, seen: Seen) -> Fit:
     unfit = {one.attribute for one in misfits}
     # A rule with alternatives, such as `a or b` or several aggregates, still works if only some of its values fit.
     has_alternatives = parsed.rule in ("show", "every") or any(
-        isinstance(node, AnyOf | NotTrue) for node in walk(*expressions_of(parsed))
+        isinstance(node, AnyOf | NotTrue) for node in walk(*parsed.expressions)
     )
     has_value = parsed.rule == "every" or bool(values.keys() - unfit)  # batching needs no value
     is_usable = has_alternatives and has_value and unfit.isdisjoint(required)
@@ -134,28 +129,39 @@ class ValueCheck:
     """Detects the readings that have no value which a rule can use, such as "unavailable" in place of a number."""
 
     def __init__(self, parsed: ParsedRule, context: Context) -> None:
-        nodes = expressions_of(parsed)
+        nodes = parsed.expressions
         # Silence detection, batching and `count()` use every reading, whatever its values.
         uses_any = parsed.silent is not None or parsed.rule == "every"
         uses_any = uses_any or any(isinstance(node, Aggregate) and node.operand is None for node in walk(*nodes))
         self._needs = {} if uses_any else value_needs(parsed)
         self._needs_all = parsed.rule == "top"
+        self._zone_test = parsed.zone_test
         self._lists = list(filter(is_path, self._needs)) if parsed.rule == "when" else []
-        memory = RowMemory(limit=1, context=context)
+        self._memory = RowMemory(*nodes, limit=1, context=context)
         is_memoryless = parsed.rule in ("when", "only") and not is_stateful(*nodes)
-        self._conditions = [memory.compile(node) for node in nodes] if is_memoryless else []
+        self._conditions = [self._memory.compile(node) for node in nodes] if is_memoryless else []
 
     def unusable(self, attributes: Mapping[str, Any]) -> str | None:
         """Return the name of a missing or mistyped attribute if the reading is of no use to the rule, else None."""
-        name = unfit_name(self._needs, attributes)
+        values = self._memory.without_lost_fixes(attributes) if self._memory.positions else attributes
+        name = unfit_name(self._needs, values)
         if name is None or self._needs_all:
             return name
+        if self._zone_test is not None and values.get(self._zone_test.latitude) is None:
+            return self._zone_test.latitude
         if self._lists and any(is_empty_list(path, attributes) for path in self._lists):  # it may end the alarm
             return None
         if self._conditions:  # a stateless rule can use the reading unless all its conditions evaluate to unknown
             return name if all(condition(attributes, []) is None for condition in self._conditions) else None
-        fits_none = all(unfit_name({other: kinds}, attributes) for other, kinds in self._needs.items())
+        fits_none = all(unfit_name({other: kinds}, values) for other, kinds in self._needs.items())
         return name if fits_none else None
+
+    def problem(self, name: str, attributes: Mapping[str, Any]) -> str:
+        """Describe the attribute that `unusable` has returned."""
+        for pair in self._memory.positions:
+            if name in pair:
+                return f"{' and '.join(value_text(one, attributes) for one in pair)}, which is no position"
+        return f"{value_text(name, attributes)}, so the rule has no value to use"
 
 
 def reach_us(parsed: ParsedRule) -> int:
@@ -165,7 +171,7 @@ def reach_us(parsed: ParsedRule) -> int:
     belongs in a total or in a window, and where a key combines several devices, an old reading may be the newest one of
     its device. NEVER means that there is no limit.
     """
-    nodes = list(walk(*expressions_of(parsed)))
+    nodes = list(walk(*parsed.expressions))
     aggregates = [node for node in nodes if isinstance(node, Aggregate)]
     if parsed.rule in ("every", "at_most"):
         return NEVER
@@ -183,7 +189,7 @@ def reach_us(parsed: ParsedRule) -> int:
 
 def _joins_devices(parsed: ParsedRule) -> bool:
     """Return whether the rule combines the latest values of several devices, as `last(a) > last(b)` may."""
-    nodes = list(walk(*expressions_of(parsed)))
+    nodes = list(walk(*parsed.expressions))
     joins = any(isinstance(node, LastValue) for node in nodes) and len(value_needs(parsed)) > 1
     return joins or parsed.latest is not None or any(isinstance(node, HowMany) for node in nodes)
 
@@ -193,7 +199,7 @@ def combines_devices(parsed: ParsedRule) -> bool:
     parts = () if parsed.per is None else parsed.per.parts
     if not parts or any(isinstance(part, GridCell) for part in parts):
         return True
-    return _joins_devices(parsed) or any(isinstance(node, Selected) for node in walk(*expressions_of(parsed)))
+    return _joins_devices(parsed) or any(isinstance(node, Selected) for node in walk(*parsed.expressions))
 
 
 def alarms_on_absence(parsed: ParsedRule) -> bool:

@@ -49,7 +49,7 @@ class OnlyRule(ExpressionRule):
         return [RuleResult("reading", at_us, arrival)]
 
     def _is_baseline(self, row: OnlyRow, attributes: dict[str, Any]) -> bool:
-        values = [attributes.get(name) for name in self._told_names]
+        values = [*map(self._memory.without_lost_fixes(attributes).get, self._told_names)]
         if None in values:
             return False
         if row.has_emitted:

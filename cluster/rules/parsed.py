@@ -22,12 +22,12 @@ from itertools import islice
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.language.expression import ConditionNode, PresentValue, ValueNode
+from cluster.language.expression import AllOf, Compared, ConditionNode, PresentValue, ValueNode, walk
 from cluster.language.printer import expression_text, literal_text, name_text
 from cluster.language.tree import Scalar
 from cluster.rules import expression
-from cluster.rules.expression import Aggregate
-from cluster.rules.keys import GridCell, Key, Per, key_of_values
+from cluster.rules.expression import ZONE, Aggregate, InZone
+from cluster.rules.keys import AttributeKey, GridCell, Key, Per, key_of_values
 from cluster.rules.spans import Months, ReadingCount, Span, fits_local_clock, length_of, span_text
 
 RULES = ("when", "silent", "top", "at_most", "every", "only", "show")
@@ -116,6 +116,20 @@ class ParsedRule(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the rule is a report whose periods stay open for backlogs (`gateways.py`)."""
         return self.late is not None and self.at is None
 
+    @property
+    def zone_test(self) -> InZone | None:
+        """The rule's `in_zone`, which must hold for `when` to hold."""
+        for test in self.when.operands if isinstance(self.when, AllOf) else (self.when,):
+            if isinstance(test, Compared) and isinstance(test.left, InZone):
+                return test.left
+        return None
+
+    @property
+    def expressions(self) -> list[ConditionNode | ValueNode]:
+        aggregates = [shown.aggregate for shown in self.show or ()]
+        nodes = (self.when, self.until, self.only, self.urgent, self.by, *aggregates)
+        return [node for node in nodes if node is not None]
+
     def __str__(self) -> str:
         return self.text
 
@@ -153,6 +167,8 @@ def checked(parsed: ParsedRule) -> ParsedRule:
     if parsed.distinct is not None and parsed.latest is not None:
         raise FilterError("'distinct' ranks the best reading of each value and 'latest' the newest: choose one")
     _check_spans(parsed)
+    if zone_tests := sum(isinstance(node, InZone) for node in walk(*parsed.expressions)):
+        _check_zones(parsed, zone_tests)
     if parsed.expect is not None:
         _check_expected(parsed)
     if parsed.show is not None:
@@ -183,6 +199,21 @@ def _check_spans(parsed: ParsedRule) -> None:
         raise FilterError("'timezone' sets where periods start, so it needs 'every' with a time")
     if not fits_local_clock(period):
         raise FilterError("with 'timezone', a period must divide an hour, be hours that divide a day, or be whole days")
+
+
+def _check_zones(parsed: ParsedRule, tests: int) -> None:
+    if tests > 1 or parsed.zone_test is None:
+        raise FilterError(
+            "in_zone can stand once in 'when', alone or joined by 'and'; a device that leaves a zone gives 'left'"
+        )
+    if parsed.until is not None or parsed.silent is not None or expression.is_stateful(parsed.when):
+        raise FilterError(
+            "a rule with in_zone takes 'lasting' and 'ended_for', "
+            "but no 'until', 'silent' or functions of earlier readings"
+        )
+    for part in parsed.per.parts if parsed.per else ():
+        if isinstance(part, AttributeKey) and part.name.partition(".")[0] == ZONE:
+            raise FilterError(f"with in_zone, 'per' names only the device; the rule adds {ZONE!r} to each result's key")
 
 
 def _check_expected(parsed: ParsedRule) -> None:

@@ -7,6 +7,7 @@ A record is (key, part, bytes). The first byte of the key is the record type:
     CLOCK     one key's event time, for a rule with `at`
     TIMELINE  the timeline of one key with forwarded readings
     WAITING   a reading in a reorder buffer
+    ZONES     the packed zones of `in_zone`, written once
 
 A small row is rewritten on every change. For a large row, such as a window of 10,000 values, only the inputs (*steps*:
 readings and timers) are appended, and are replayed on load. A new snapshot is written when the log is as large as the
@@ -28,7 +29,7 @@ from cluster.rules.running import RunningRule
 from cluster.rules.saved_state import FORMAT, SavedRuleState
 from cluster.rules.table import AnyRow, RowStep, RuleChanges
 
-HEAD, ROW, CLOCK, TIMELINE, WAITING = b"h", b"r", b"t", b"u", b"w"
+HEAD, ROW, CLOCK, TIMELINE, WAITING, ZONES = b"h", b"r", b"t", b"u", b"w", b"z"
 SMALL_ROW_BYTES = 512
 """A key's state up to this size is always rewritten as a whole, without a log of inputs."""
 MAX_STEPS = 1000
@@ -65,6 +66,7 @@ class RuleRecorder:
         )
         self._logs: dict[Key, _RowLog] = {}
         self._saved_head = b""
+        self._has_saved_zones = False
 
     def read(self, records: Iterable[RuleRecord]) -> None:
         """Restore the rule's state from records that are sorted by key and part.
@@ -82,6 +84,8 @@ class RuleRecorder:
                 raise ValueError("a fold's rows without its head")
             elif kind == WAITING:
                 state.waiting.append(_decode_waiting(data))
+            elif kind == ZONES:
+                state.zones, self._has_saved_zones = data, True
             elif kind == CLOCK:
                 state.clocks[name] = _decode_clock(data)
             elif kind == TIMELINE:
@@ -113,6 +117,9 @@ class RuleRecorder:
         if head != self._saved_head:
             self._saved_head = head
             records.append((HEAD, 0, head))
+        if not self._has_saved_zones and (zones := self._running_rule.zones):
+            self._has_saved_zones = True
+            records.append((ZONES, 0, zones.packed))
         self._collect_rows(removed, records)
         self._collect_times(removed, records)
         return removed, records

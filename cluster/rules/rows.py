@@ -17,6 +17,7 @@ import msgspec
 from cluster.errors import RefusedError
 from cluster.helpers.quota import share, with_reserve
 from cluster.language.tree import Scalar
+from cluster.language.zones import Zones
 from cluster.rules.compiled import RowMemory
 from cluster.rules.keys import Key
 from cluster.rules.outages import Outages
@@ -58,6 +59,8 @@ class RuleResult(msgspec.Struct, gc=False):
     """The aggregates of a report."""
     late: bool = False
     """Whether the reading arrived after the rule's clock had passed its timestamp."""
+    zone: str | None = None
+    """For a rule with `in_zone`, the name of the zone. It is the last part of `key`."""
 
 
 class SavedRow(msgspec.Struct, array_like=True):
@@ -201,6 +204,7 @@ class RuleType:
 
     by_clock = False
     """If set, only the rule's clock fires timers, never a reading's timestamp, and late readings keep their time."""
+    zones: Zones | None = None  # what `in_zone` refers to
     has_quiet_readings = False  # whether `take_quiet` can succeed
     outages = Outages()  # the periods in which readings could not arrive, which silence and alarm timers do not count
     is_sign_of_life: Callable[[Mapping[str, Any]], bool] = staticmethod(lambda _: True)

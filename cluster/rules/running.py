@@ -29,8 +29,10 @@ from typing import Any
 
 import msgspec
 
+from cluster.errors import FilterError
 from cluster.language.context import NO_CONTEXT, Context
 from cluster.language.tree import Scalar
+from cluster.language.zones import Zones, zones_of
 from cluster.payloads.reading_time import EDGE_TIME, ORIGIN_TIME
 from cluster.rules.clocks import ASSUMED, KeyClock
 from cluster.rules.event_time import BUFFERED_SIZE, EventTime, timestamp_us
@@ -69,6 +71,7 @@ class RunningRule:
         since_us: The wall-clock time at which the rule starts.
         budget: A memory budget shared with other rules.
         context: The values of `$names`. The caller may modify the mapping at any time.
+        zones: As in `use_zones`.
     """
 
     def __init__(
@@ -78,6 +81,7 @@ class RunningRule:
         limits: RuleLimits | None = None,
         budget: RuleBudget | None = None,
         context: Context = NO_CONTEXT,
+        zones: bytes = b"",
     ) -> None:
         self.parsed = parsed
         self._text = parsed.text  # every commit needs it, and it takes long to build
@@ -110,6 +114,7 @@ class RunningRule:
         self.is_space_short: Callable[[], bool] = bool  # `bool()` is False
         """Returns whether half of a limit outside the rule's budget is used, such as that on retained results."""
         self._reset()
+        self.use_zones(zones)
         self._next_sweep_us = since_us + self.limits.forget_us  # when to look for idle keys next
         for key in parsed.expected_keys():
             row = self._rule.new(since_us)
@@ -121,7 +126,19 @@ class RunningRule:
 
     def _reset(self) -> None:
         self.close()
-        self.table.charge(RULE_SIZE + CHARACTER_SIZE * len(self._text))
+        self.table.charge(RULE_SIZE + CHARACTER_SIZE * len(self._text) + (self.zones.size if self.zones else 0))
+
+    @property
+    def zones(self) -> Zones | None:
+        return self._rule.zones
+
+    def use_zones(self, packed: bytes) -> None:
+        """Supply the zones that `in_zone` names, unless the rule has them. Other zones are ignored."""
+        if packed and self.zones is None and (test := self.parsed.zone_test) is not None:
+            zones = zones_of(packed)
+            if zones.digest == test.digest:
+                self._rule.zones = zones
+                self.table.charge(zones.size)
 
     def close(self) -> None:
         """Discard the state, and release its share of the memory budget."""
@@ -172,7 +189,7 @@ class RunningRule:
         if key is None:
             needs = key_needs(self.parsed)
             name = unfit_name(needs, attributes)
-            problem = "the position is not on the earth" if name is None else value_text(name, attributes)
+            problem = "the coordinates are no position" if name is None else value_text(name, attributes)
             self.skips.add("no_key", f"{problem}, so the reading has no key for 'per {self._per}'")
             return []
         unusable = self._values.unusable(attributes)
@@ -186,7 +203,7 @@ class RunningRule:
             )
             self._schedule(key)
         if unusable is not None and self.skips.latest is None:
-            self.skips.add("no_value", f"{value_text(unusable, attributes)}, so the rule has no value to use")
+            self.skips.add("no_value", self._values.problem(unusable, attributes))
         return self._numbered(results) if results else results
 
     def allows_quiet(self, size: int) -> bool:
@@ -636,7 +653,12 @@ class RunningRule:
             at_us = max(self._time_of(key, now_us - self._skew_us), -NEVER if row is None else row.time_us)
             if not rest:  # the key alone identifies the device
                 deleted.add(key)
-                ends = [RuleResult("retired", at_us, values={**device, "state": one}) for one in states_of(self.parsed)]
+                zones = [one.zone for one in self._rule.current(row)] if self.zones and row is not None else []
+                ends = [
+                    RuleResult("retired", at_us, values={**device, "state": state}, zone=zone)
+                    for state in states_of(self.parsed)
+                    for zone in zones or [None]
+                ]
                 results += self._results_of(key, ends)
                 self._remove(key)
             elif row is not None and (changes := self._rule.retire(row, rest, at_us)) is not None:
@@ -681,7 +703,7 @@ class RunningRule:
     # Serialisation -------------------------------------------------------------------------------------------------
 
     def head(self) -> SavedRuleState:
-        """Return the rule's serialisable state, without the per-key state and the buffered readings."""
+        """Return the rule's serialisable state, without the per-key state, the buffered readings and the zones."""
         *earlier, latest = self._outages.spans or [(0, 0)]
         return SavedRuleState(
             format=FORMAT,
@@ -709,6 +731,10 @@ class RunningRule:
         state = msgspec.structs.replace(
             self.head(), rows=self.rows, waiting=self.waiting(), clocks=self.clocks, timelines=self.timelines
         )
+        return self._with_zones(state)
+
+    def _with_zones(self, state: SavedRuleState) -> bytes:
+        state.zones = self.zones.packed if self.zones else b""
         return msgspec.msgpack.encode(state)
 
     def divide(self, buckets: int, emitted: int) -> bytes:
@@ -727,7 +753,7 @@ class RunningRule:
             for own_us, one in self.waiting()
             if self._key_of(decode_attributes(one.payload), one.publisher) in gone
         ]
-        encoded = msgspec.msgpack.encode(state)
+        encoded = self._with_zones(state)
         for key in gone:
             self._remove(key)
         self._discard_buffered(gone)
@@ -747,8 +773,13 @@ class RunningRule:
         if not 1 <= state.format <= FORMAT or state.query != self.parsed.text:
             raise ValueError("the state is of another query or format")
         self._set_outages(state.outages)
+        try:
+            self.use_zones(state.zones)
+        except FilterError as error:
+            raise ValueError(error.reason) from error
         if steps:
             rule = rule_of(self.parsed, RuleLimits(parts=state.parts), self._context)
+            rule.zones = self.zones
             if state.format >= 5:  # the steps of earlier formats took every message for a sign of life
                 rule.is_sign_of_life = self._rule.is_sign_of_life
             replay_steps(rule, self._rule.outages, state, steps)

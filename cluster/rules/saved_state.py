@@ -15,9 +15,9 @@ from cluster.rules.outages import Outages
 from cluster.rules.rows import RuleInput, RuleType, decode_attributes
 from cluster.rules.table import AnyRow, RowStep
 
-FORMAT = 5
+FORMAT = 6
 """The format of stored rule state. In format 1, all keys of a rule with `at` shared one clock. Format 2 had only the
-latest outage, format 3 no timelines, and format 4 no gateways.
+latest outage, format 3 no timelines, format 4 no gateways, and format 5 no zones.
 """
 
 
@@ -45,6 +45,8 @@ class SavedRuleState(msgspec.Struct, array_like=True):
     gateways: dict[str, GatewayProgress] = {}  # the gateways that a report waits for, by name; see `gateways.py`
     closed_us: int = 0
     """For a report that waits for these gateways: the end of the latest period that was reported."""
+    zones: bytes = b""
+    """The packed zones of `in_zone`. They travel with the state, which can be older than the definition."""
 
     @property
     def outages(self) -> Outages:

@@ -12,7 +12,7 @@ from cluster.wire.content import CONTENT, take_content
 REASONS = {
     "no_key": "an attribute of `per` is missing",
     "no_time": "the attribute of `at` is missing or is not a time",
-    "no_value": "the values that the rule needs are missing or have another type",
+    "no_value": "the values that the rule needs are missing, have another type, or are no position",
     "future": "the reading's time is ahead of the broker's clock",
     "late": "the reading arrived too late",
     "full": "the rule has no capacity for a new key",

@@ -12,8 +12,11 @@ from cluster.language.filter import json_bytes_max
 from cluster.language.limits import DEFAULT_LIMITS, WIDEST_LIMITS, FilterLimits
 from cluster.language.replay_clauses import split_past
 from cluster.language.text import THEN, filter_and_rule
+from cluster.language.zones import has_zones
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.parser import parse_rule
+
+ZONES_NEED_CONDITION = "in_zone works only in a named condition: define one, and subscribe to its results"
 
 _START = re.compile(r" opened_us [0-9]+$")
 
@@ -60,6 +63,8 @@ def _may_have_lifetime(text: str) -> bool:
 
 
 def _read(text: str, limits: FilterLimits) -> tuple[str, ParsedRule | None]:
+    if has_zones(text):  # a condition has taken them out of its text
+        raise FilterError(ZONES_NEED_CONDITION)
     text, _ = split_past(text)
     if THEN not in text.lower():
         return text, None  # fast path: most subscriptions have no rule

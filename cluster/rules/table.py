@@ -20,9 +20,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from cluster.errors import RefusedError
 from cluster.rules.condition import ConditionRow
-from cluster.rules.keys import Key
+from cluster.rules.keys import Key, key_of_values, key_values
 from cluster.rules.only import OnlyRow
 from cluster.rules.periods import PeriodRow
 from cluster.rules.quota import QuotaRow
@@ -32,8 +34,20 @@ from cluster.rules.silence import SilenceRow, WatchedRow
 from cluster.rules.skips import REASONS, Skips
 from cluster.rules.top import TopRow
 from cluster.rules.windows import NEVER
+from cluster.rules.zone_alarm import ZoneRow
 
-AnyRow = ConditionRow | SilenceRow | WatchedRow | TopRow | QuotaRow | PeriodRow | OnlyRow | ReportRow | RunningReportRow
+AnyRow = (
+    ConditionRow
+    | SilenceRow
+    | WatchedRow
+    | TopRow
+    | QuotaRow
+    | PeriodRow
+    | OnlyRow
+    | ReportRow
+    | RunningReportRow
+    | ZoneRow
+)
 
 SUMMARY_FILL, BUFFER_FILL, LARGE_FILL, KEY_FILL = 1 / 2, 3 / 4, 7 / 8, 15 / 16  # see the table above
 LARGE_ROW_SIZE = 4096  # bytes
@@ -180,10 +194,10 @@ class RowTable:
         """Discard a key's state at a limit. Return a "full" notice for each of its active alarms, and at least one."""
         alarms = []
         if key in self.rows:
-            alarms = [one.what for one in self.rule.current(self.rows[key]) if one.what in ("entered", "silent")]
+            alarms = [one for one in self.rule.current(self.rows[key]) if one.what in ("entered", "silent")]
             self.remove(key)
         notice = partial(full, at_us, "the key's state was discarded", setting)
-        return self.with_key(key, [notice(state=one) for one in alarms] or [notice()])
+        return self.with_key(key, [replace(notice(state=one.what), zone=one.zone) for one in alarms] or [notice()])
 
     def buffer_overflows(self, length: int) -> bool:
         """Return whether a reorder buffer of `length` readings must release its oldest reading to save memory."""
@@ -237,8 +251,10 @@ class RowTable:
 
     def with_key(self, key: Key, results: list[RuleResult]) -> list[RuleResult]:
         """Set the key of each result, and return the results."""
-        if self._is_keyed:
-            for one in results:
+        for one in results:
+            if one.zone is not None:
+                one.key = key_of_values((*key_values(key), one.zone))
+            elif self._is_keyed:
                 one.key = key
         return results
 

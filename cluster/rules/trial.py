@@ -36,9 +36,15 @@ class Trial:
     """
 
     def __init__(
-        self, parsed: ParsedRule, since_us: int, limits: RuleLimits, budget: RuleBudget, context: Context
+        self,
+        parsed: ParsedRule,
+        since_us: int,
+        limits: RuleLimits,
+        budget: RuleBudget,
+        context: Context,
+        zones: bytes = b"",
     ) -> None:
-        self.running_rule = RunningRule(parsed, since_us, limits, budget, context)
+        self.running_rule = RunningRule(parsed, since_us, limits, budget, context, zones)
         if self.running_rule.gateways is not None:
             self.running_rule.gateways.replay_until_us = _END_OF_TIME_US  # all is replay: no gateway can be asked
         self._now_us = since_us

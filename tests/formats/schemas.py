@@ -156,6 +156,8 @@ def formats():
     sealed = [line for lines in checked for line in lines if line not in coordinator + sessions + outbox]
     outbox += describe_types(state=OutboxState, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
     outbox += describe_types(summaries=Page)
+    # The definitions in an outbox never have zones, and earlier releases ignore that last field.
+    outbox = [re.sub(r"(16\?: str)\n +17\?: bytes", r"\1", one) for one in outbox]
     # Earlier releases ignore the last fields of a session's and the coordinator's state, so each is a format too.
     last = SavedState.__struct_fields__.index("retries")
     state, retries = re.split(rf"\n(?=  {last}\?)", describe_types(state=SavedState)[0])

@@ -25,14 +25,17 @@ from tests.support.rules.models import SECOND, condition, play, times, top
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_a_filter_means_the_same_as_a_condition(seed: int) -> None:
+def test_a_filter_means_the_same_as_a_condition_except_for_lost_fixes(seed: int) -> None:
     rng = random.Random(seed)
     for one in filters(seed + 50, 150, 3):
         condition = ExpressionParser(one.text).condition()
         assert ExpressionParser(expression_text(condition)).condition() == condition
-        holds = RowMemory(limit=1, context={}).compile(condition)
+        memory = RowMemory(condition, limit=1, context={})
+        holds = memory.compile(condition)
         for _ in range(8):
             attributes = random_attributes(rng)
+            while (without := memory.without_lost_fixes(attributes)) != attributes:  # the pairs may share an attribute
+                attributes = without
             assert holds(attributes, []) is evaluate(one.tree, attributes), one.text
 
 

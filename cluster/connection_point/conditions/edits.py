@@ -17,7 +17,10 @@ that was stopped instead would not know afterwards which devices have died or re
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import lru_cache, partial
+
+from msgspec.structs import replace
 
 from cluster.conditions.asking import accepted_tree
 from cluster.conditions.definition import UNRESTRICTED, per_attributes, subscription_text
@@ -90,6 +93,7 @@ def _audience_of(definition: Definition) -> str:
 
 @lru_cache(maxsize=4096)
 def _subscription_of(definition: Definition) -> tuple[str, ParsedRule | None]:
+    assert not definition.zones, "the cache would keep them"
     return read_subscription(subscription_text(definition), WIDEST_LIMITS)
 
 
@@ -110,6 +114,10 @@ class ConditionEdits:
         self._converted: dict[int, int] = {}
         """The number of keys converted in the latest round, by its time."""
 
+    def use_zones(self, definitions: Iterable[Definition]) -> None:
+        """Supply the zones for the rules that begin from now on."""
+        self._rule_runner.zones = {one.name: one.zones for one in definitions if one.zones}
+
     def follow(self, session: Session, definition: Definition, *, may_change: bool) -> bool:
         """Apply the definition if the session runs another one. Return False until it is in force at the matchers.
 
@@ -118,12 +126,15 @@ class ConditionEdits:
             RefusedError: The session has too many keys, so the condition must restart.
         """
         subscription = next(iter(session.rule_subscriptions.values()), None)
-        if subscription is None or subscription.running_rule is None or not definition.first_receives:
-            return True  # no rule runs, or there has been no edit (only an edit sets `first_receives`)
+        if subscription is None or subscription.running_rule is None:
+            return True
+        subscription.running_rule.use_zones(definition.zones)  # it has none if its stored state was unreadable
+        if not definition.first_receives:  # only an edit sets this
+            return True
         replay = session.subscriptions.replays.get(subscription.number)
         if replay is not None and not replay.is_live:
             return True  # the edit follows the replay, for which the changes of other conditions must not wait
-        filter, parsed = _subscription_of(definition)
+        filter, parsed = _subscription_of(replace(definition, zones=b""))
         assert parsed is not None, "a condition has a rule"
         rule = subscription.running_rule
         running = subscription.filter, rule.parsed.text, receives_at(session, definition, NEVER)
@@ -167,7 +178,14 @@ class ConditionEdits:
         if restates and filter != former.filter:
             restricted = restricted_attributes(definition.receives)
             keeps_history &= restricted <= per_attributes(definition) and not any(map(is_path, restricted))
-        state = CarriedState(former.running_rule, parsed, self._clock.time_us, admits, keeps_history=keeps_history)
+        state = CarriedState(
+            former.running_rule,
+            parsed,
+            self._clock.time_us,
+            admits,
+            keeps_history=keeps_history,
+            zones=definition.zones,
+        )
 
         past = split_past(held.filter)[1]
         text = f"{filter}then {parsed.text} {'' if past is None else past.text}".rstrip()

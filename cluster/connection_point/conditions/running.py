@@ -153,6 +153,7 @@ class RunningConditions:
         if isinstance(message, Definitions):
             self._version = message.version
             self._definitions = self._divisions.definitions = {one.name: one for one in message.definitions}
+            self._edits.use_zones(message.definitions)
             self._public_conditions.clear()
             self._public_conditions |= {
                 one.name: one for one in message.definitions if one.kind != "shared" and one.receives == UNRESTRICTED

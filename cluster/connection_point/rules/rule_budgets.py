@@ -14,6 +14,7 @@ from cluster.errors import FilterError
 from cluster.rules.event_time import CLOCK_SIZE
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.rows import BYTES_SETTING, ROW_SIZE, RuleBudget, RuleLimits
+from cluster.rules.subscription import ZONES_NEED_CONDITION
 from cluster.rules.table import KEY_FILL
 from cluster.users.names import sharer_of
 
@@ -36,6 +37,8 @@ class RuleBudgets:
         """Raise FilterError if the client does not support rules, or if the memory budget allows no new rule."""
         if not session.supports_rules:
             raise FilterError("this client is too old for rules ('then ...')")
+        if parsed.zone_test is not None and not session.is_condition:
+            raise FilterError(ZONES_NEED_CONDITION)
         budget, _ = self._budgets.get(session.key) or self._new_budgets(session)
         if number not in session.rule_subscriptions and (not budget.has_capacity or budget.fill >= 1):
             budget.record_refusal()

@@ -32,6 +32,7 @@ from typing import Any
 import numpy as np
 
 from cluster.conditions.asking import accepted_tree
+from cluster.conditions.parts import part_of
 from cluster.config import Config
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.journal import Journal
@@ -146,6 +147,8 @@ class RuleRunner:
         """Returns the use of the limits on retained messages, whose store is created after this object."""
         self._private = {PUBLISHER_PREFIX + name: Never(text, payloads) for name, text in settings.private.items()}
         """The readings that the conditions whose results leave the site must skip, by client id."""
+        self.zones: dict[str, bytes] = {}
+        """The packed zones in the latest definitions, by the condition's name."""
         self.clock_us = 0
         """The clock that all rules share."""
         self._steps = StepDetector()  # detects jumps of the wall clock
@@ -205,6 +208,7 @@ class RuleRunner:
             running_rule.is_space_short = partial(self._is_space_short, is_retained=session.is_condition)
             if session.is_condition:  # a part of a divided condition owns only some hash buckets of the keys
                 running_rule.buckets = session.subscription_texts[number].policy.part_buckets
+                running_rule.use_zones(self.zones.get(part_of(session.client_id)[0], b""))
         backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
         subscription = RuleSubscription(session, number, filter, parsed, running_rule, backlog, retained, self._taken)
         session.rule_subscriptions[number] = subscription

@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Any
 
 from cluster.helpers.timestamps import unambiguous_seconds_at
-from cluster.language.geo import is_place
+from cluster.language.geo import is_place, is_position
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST
 from cluster.rules.keys import GridCell
 from cluster.uplink.privacy.names import Names
@@ -59,6 +59,8 @@ def _cell_centres(values: Mapping[str, Any], lat_name: str, lon_name: str, metre
 
 @lru_cache(CACHED_PLACES)
 def _cell_centre(latitude: float, longitude: float, metres: float) -> tuple[float, float]:
+    if not is_position(latitude, longitude):  # the centre of its cell would pass for a fix
+        return 0, 0
     grid = GridCell("lat", "lon", metres)
     row = grid.row(latitude)
     south, west, north, east = grid.box(row, grid.column(row, longitude))

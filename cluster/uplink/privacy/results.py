@@ -24,6 +24,7 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import ABSENT, GeoAtom, Kinds, OneOf
 from cluster.language.printer import text_of
 from cluster.language.tree import And, Not, Tree, all_of
+from cluster.language.zones import join_zones
 from cluster.messages import Definition
 from cluster.rules.keys import PublisherKey
 from cluster.rules.needs import key_needs, value_needs
@@ -72,7 +73,8 @@ NOT_COMPUTED = Computed()
 
 
 def definitions_of(config: Config) -> dict[str, Definition]:
-    return {name: config.definition(name) for name in config.conditions}
+    """Return the configured conditions without their zones, because the outbox stores them with each result."""
+    return {name: replace(config.definition(name), zones=b"") for name in config.conditions}
 
 
 def with_private_input_excluded(config: Config, settings: PrivacySettings) -> Config:
@@ -105,6 +107,7 @@ def with_private_input_excluded(config: Config, settings: PrivacySettings) -> Co
 def _narrowed(config: Config, definition: Definition, test: Tree) -> Config:
     name, given = definition.name, config.conditions[definition.name]
     text = replace(definition, filter=text_of(all_of((parse(definition.filter, WIDEST_LIMITS).tree, test)))).text
+    text = join_zones(text, config.definition(name).zones)
     narrowed = text if isinstance(given, str) else replace(given, filter=text)
     candidate = replace(config, conditions=config.conditions | {name: narrowed})
     try:

@@ -16,15 +16,19 @@ from cluster.errors import ConfigError
 from cluster.language.filter import parse
 from cluster.language.holds import normal_matches
 from cluster.language.normal import NOTHING
+from cluster.language.zones import zones_of
 from cluster.ngsi.publication import SUBSCRIPTION
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 from cluster.uplink.forms import Route, encoded
+from cluster.uplink.privacy.coarsening import Coarsener
 from cluster.uplink.privacy.results import definitions_of, with_definitions, with_private_input_excluded
 from cluster.uplink.privacy.rules import Privacy
+from cluster.uplink.privacy.settings import Coarsen
 from cluster.uplink.reading import Leaves, Reading, Withheld
 from cluster.uplink.status import EXPLANATIONS
 from cluster.wire.content import Content
+from tests.support.rules.zones import YARD, watching
 from tests.unit.uplink.privacy_support import MEASURED_US, PLACE, POWER, TEN_US, TTN, result, settings
 
 HOUSE = {
@@ -195,6 +199,18 @@ def with_conditions(conditions, started_with=None, **rules):
     given = settings(results=["out"], **rules)
     config = with_private_input_excluded(config_from({"conditions": conditions}), started_with or given)
     return Privacy(given, b"salt", conditions=definitions_of(config)), config
+
+
+def test_a_zone_condition_keeps_its_zones_when_never_narrows_it_but_the_outbox_gets_none():
+    _, config = with_conditions({"out": watching(YARD)}, never="kind == 'private'")
+    assert "private" in config.definition("out").filter
+    assert list(zones_of(config.definition("out").zones)) == [YARD]
+    assert not definitions_of(config)["out"].zones
+
+
+def test_a_lost_fix_does_not_become_a_position():
+    coarsener = Coarsener(Coarsen(place=("lat", "lon"), metres=1000))
+    assert coarsener.coarsened({"lat": 0.0, "lon": 0.0}, {"lat": "lat", "lon": "lon"}) == {"lat": 0, "lon": 0}
 
 
 def test_only_listed_results_leave_and_they_leave_as_keyed_readings():
