@@ -134,12 +134,14 @@ class MqttPayload(Settings, frozen=True):
     preset: Built-in values for the other keys, for one kind of device.
     format: The payload format. `auto` detects it, and `none` leaves the payload undecoded.
     attributes: Attributes to copy from a topic level or a path in the payload. Of several paths, the first with a value
-    applies.
+    applies. `lat` and `lon` are taken together, and may name one field that holds both.
     numbers: The attributes whose text is converted to a number. true converts all text that is clearly a number.
     lists: false skips the values in lists.
     timezone: The IANA time zone of a `time` that has no zone.
     split: true publishes each reading of a message separately: of a SenML pack, several lines, a list or Sparkplug
     history. With false, filters and rules see only the newest.
+    units_per_degree: The number that means one degree in the values that `attributes` copies to `lat` and `lon`, such
+    as 10000000 for a tracker that sends 601700000 for 60.17°.
     """
 
     topic: str = ""
@@ -152,6 +154,7 @@ class MqttPayload(Settings, frozen=True):
     lists: bool = True
     timezone: str = "UTC"
     split: bool = False
+    units_per_degree: Annotated[int, Meta(ge=1, le=10**12)] = 1
 
 
 class MqttDevices(Settings, frozen=True):
@@ -163,6 +166,8 @@ class MqttDevices(Settings, frozen=True):
     second_key: The column and attribute by which a message finds its row if it lacks `key`. Without `key`, it is the
     first column, if that is a row number. A value that occurs twice finds no row.
     decimal: The file's decimal mark, if the file is ambiguous.
+    latitude, longitude: The column with this coordinate, if its name is not a usual one such as `lat` or `Longitude`.
+    Both may name one column that holds `lat,lon`.
     rows: Each device's attributes, by identifier. They are read from `file` if one is given.
     """
 
@@ -171,6 +176,8 @@ class MqttDevices(Settings, frozen=True):
     second_key: str = ""
     decimal: Literal[".", ","] | None = None
     rows: dict[str, dict[str, bool | int | float | str | None]] = {}
+    latitude: str = ""
+    longitude: str = ""
 
 
 class MqttSettings(Settings, frozen=True):

@@ -161,7 +161,8 @@ PUBLICATIONS = (
     _counter(
         "payload_values_skipped",
         CONNECTION_POINT,
-        "Values in MQTT payloads that did not become attributes, because they were broken or beyond a limit.",
+        "Values in MQTT payloads that did not become attributes, because they were broken, beyond a limit or "
+        "an unusable position.",
         "payload_values_skipped",
     ),
     _counter(

@@ -1,13 +1,12 @@
-"""Parses latitudes and longitudes that are written as text."""
+"""Parses latitudes and longitudes that are written as text, or as a pair in one field."""
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Any, Final
 
 from cluster.payloads.text import number_of
 
-DEGREES_MAX: Final = {"lat": 90, "lon": 180}
 _DEGREES = re.compile(r"([\d.]+) *°?(?: *([\d.]+) *['′’])?(?: *([\d.]+) *(?:\"|″|”|''))? *([NSEW]?)")
 _CHARACTERS_MAX: Final = 40
 """Longer text is not matched against _DEGREES, which takes superlinear time."""
@@ -32,3 +31,17 @@ def degrees_of(name: str, text: str) -> float | None:
         return None
     degrees = round(whole + minutes / 60 + seconds / 3600, 7)
     return -degrees if text[0] == "-" or hemisphere == _HEMISPHERES[name][1] else degrees
+
+
+def pair_in(value: Any) -> tuple[Any, Any] | None:
+    """Return the latitude and longitude, unparsed, of a text such as `60.17,24.94` or of a GeoJSON point.
+
+    An altitude may follow. A bare list is refused, because nothing shows the order of its coordinates.
+    """
+    if type(value) is str:
+        parts = value.split(";" if ";" in value else "," if "," in value else None, 3)
+        return (parts[0], parts[1]) if 2 <= len(parts) <= 3 else None
+    if type(value) is tuple and len(dict(value)) == len(value):  # an object, as `payload_binding` parses it
+        value = dict(value)
+    is_point = type(value) is dict and value.get("type") == "Point" and type(value.get("coordinates")) is list
+    return tuple(value["coordinates"][1::-1]) if is_point and len(value["coordinates"]) >= 2 else None

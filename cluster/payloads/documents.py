@@ -8,12 +8,16 @@ records which names hold the same value.
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import reduce
 from typing import Any, Final
 
-from cluster.payloads.decoded import DecodedReadings, UndecodableError
+from cluster.language.geo import is_place
+from cluster.payloads.decoded import DecodedReadings, UndecodableError, Value
 from cluster.payloads.flattening import Collector, named_values
-from cluster.payloads.mapping import child, time_and_position
+from cluster.payloads.mapping import child, envelope_position, envelope_times, value_at, values_at
+from cluster.payloads.positions import ABSENT, COORDINATES, unread_position
 from cluster.payloads.rules import TopicMeaning
 from cluster.payloads.senml import is_pack, resolve_pack
 from cluster.payloads.sparkplug import is_sparkplug_topic
@@ -88,8 +92,63 @@ def add_envelope(collector: Collector, document: Any, content: Any, meaning: Top
         if collector.trace is not None:
             collector.trace.copied("", ".".join(meaning.root))
         return
-    for name, path, value in time_and_position(document, content):
+    copies = list(envelope_times(document))
+    is_configured = meaning.mapping is not None and meaning.mapping.position is not None
+    if pair := envelope_position(document, content):
+        copies += zip(pair.paths, pair.paths, pair.values, strict=True)
+        if not (problem := pair.problem()):
+            copies += zip(COORDINATES, pair.paths, pair.values, strict=True)
+        elif not is_configured:
+            collector.skip(pair.paths[0], problem)
+    is_named = any(type(one) is dict and "lat" in one and "lon" in one for one in (content, document))
+    if not (is_configured or is_named) and (unread := unread_position(content)):
+        collector.skip(*unread)
+    for name, path, value in copies:
         if name not in collector.found:
             collector.add(name, value)
             if collector.trace is not None:
                 collector.trace.copied(name, path)
+
+
+def configured_position(
+    collector: Collector, meaning: TopicMeaning, levels: Mapping[str, str], document: Any, reading: Any
+) -> Iterator[tuple[str, str, Value]]:
+    """Yield the coordinates of the first usable pair as (name, path, value), and report an unusable one.
+
+    A registered location is only for a device that sends no position, or a tracker would jump there without a fix.
+    """
+    if meaning.mapping is None or (sources := meaning.mapping.position) is None:
+        return
+    found, content = collector.found, reduce(child, meaning.root, document) if reading is None else reading
+    if type(content) is list and content:
+        content = content[-1]  # the newest reading
+
+    def lookup(path: str) -> Any:
+        for value in values_at(path, levels, document, found, reading):
+            if value is not None:
+                return value
+        # An object is no attribute, so `found` lacks a GeoJSON point below the root.
+        value = None if content is document else value_at(content, path)
+        return found.get(path, ABSENT) if value is None else value
+
+    pairs = sources.pairs(lookup)
+    pair = first = next(pairs, None)
+    sends_none = sources.registered and (pair is None or pair.paths[0].startswith(sources.registered))
+    if sends_none and meaning.root and (unread := unread_position(content)):
+        collector.skip(*unread)
+        return
+    while pair and not sources.is_usable(pair):
+        pair = None if sources.registered else next(pairs, None)
+    if first and first is not pair and not (pair and ABSENT in first.values):
+        collector.skip(first.paths[0], first.problem())
+    is_out_of_range = first and not pair and first.has_numbers and not is_place(*first.values)
+    for at, name in enumerate(COORDINATES):
+        if pair and name in sources.names:
+            yield name, pair.paths[at], pair.values[at]
+            yield name, f"{pair.paths[at]}.coordinates.{1 - at}", pair.values[at]  # the trace needs a point's element
+        elif first and name in sources.names and name in found:
+            is_envelopes = meaning.root and all(type(one) is dict and name not in one for one in (content, document))
+            # A payload's own 0, 0 and null stay, because plain filters may test them. Rules skip them.
+            if is_envelopes or (is_out_of_range and first.paths[at] == name):
+                del found[name]
+                collector.skip(name, first.problem(), int(name != first.paths[0]))  # privacy rules need the name

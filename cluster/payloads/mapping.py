@@ -1,6 +1,6 @@
 """Copies payload values to other attribute names, and converts text to numbers and times.
 
-This implements a payload rule's `attributes`, `numbers` and `timezone`.
+This implements a payload rule's `attributes`, `numbers` and `timezone`. `positions.py` chooses `lat` and `lon`.
 """
 
 from __future__ import annotations
@@ -13,8 +13,9 @@ from typing import Any, Final
 from cluster.errors import ConfigError
 from cluster.helpers.timestamps import EARLIEST, seconds_at, unambiguous_seconds_at
 from cluster.payloads.decoded import Value
-from cluster.payloads.degrees import DEGREES_MAX, degrees_of
+from cluster.payloads.degrees import degrees_of
 from cluster.payloads.flattening import NAME_BYTES
+from cluster.payloads.positions import COORDINATES, Pair, PositionSources
 from cluster.payloads.text import number_if_obvious, number_if_possible
 
 _NUMERIC: Final = frozenset({"lat", "lon", "altitude"})
@@ -30,7 +31,13 @@ _ENVELOPE_OBJECTS: Final = 64
 class ValueMapping:
     """The copies and conversions of one payload rule."""
 
-    def __init__(self, sources: Mapping[str, Sequence[str]], numbers: bool | Sequence[str], timezone: str) -> None:
+    def __init__(
+        self,
+        sources: Mapping[str, Sequence[str]],
+        numbers: bool | Sequence[str],
+        timezone: str,
+        position: PositionSources | None = None,
+    ) -> None:
         """Raise ConfigError for an invalid name or time zone.
 
         Args:
@@ -48,15 +55,18 @@ class ValueMapping:
         except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
             raise ConfigError(f"timezone {timezone!r} is not a time zone such as Europe/Madrid") from None
         self.sources = sources
+        self.position = position
         self._converts_all = numbers is True
         self._numeric = frozenset(() if isinstance(numbers, bool) else numbers) | (_NUMERIC & sources.keys())
 
-    def converted(self, name: str, value: Any) -> Any:
-        """Convert a payload value to the type of the attribute `name`. An invalid `time` becomes None."""
+    def converted(self, name: str, value: Any, path: str = "") -> Any:
+        """Convert the value at a path to the type of the attribute `name`. An invalid `time` becomes None."""
+        if self.position and name in self.position.names and path in self.sources[name]:
+            return self.position.degrees(name, path, value)
         if name == "time" and name in self.sources:
             return _seconds(value, self._zone)
         if name in self._numeric:
-            if name in DEGREES_MAX and type(value) is str:
+            if name in COORDINATES and type(value) is str:
                 return value if (degrees := degrees_of(name, value.strip())) is None else degrees
             return number_if_possible(value)
         return number_if_obvious(value) if self._converts_all and name not in _IDENTIFIERS else value
@@ -84,11 +94,15 @@ class ValueMapping:
                 if (time_s := _seconds(value_at(own, path), self._zone)) is not None:
                     yield path, time_s
         for path in self.sources[name]:
-            in_reading = None if own is None else value_at(own, path)
-            for value in (levels.get(path), in_reading, value_at(document, path), found.get(path)):
-                converted = None if value is None else self.converted(name, value)
-                if converted is not None and (name not in self._numeric or _is_in_range(name, converted)):
+            for value in values_at(path, levels, document, found, own):
+                converted = None if value is None else self.converted(name, value, path)
+                if converted is not None and (name not in self._numeric or type(converted) in (int, float)):
                     yield path, converted
+
+
+def values_at(path: str, levels: Mapping[str, str], document: Any, found: dict[str, Value], own: Any) -> list[Any]:
+    """Return what a configured path may refer to, in order of preference. See `ValueMapping.candidates`."""
+    return [levels.get(path), None if own is None else value_at(own, path), value_at(document, path), found.get(path)]
 
 
 def _seconds(value: Any, zone: zoneinfo.ZoneInfo | None = None) -> float | None:
@@ -98,11 +112,6 @@ def _seconds(value: Any, zone: zoneinfo.ZoneInfo | None = None) -> float | None:
     if time_s is not None and zone is not None:
         time_s = seconds_at(value, zone=zone)
     return time_s if time_s is not None and time_s >= EARLIEST else None  # earlier: the clock was never set
-
-
-def _is_in_range(name: str, value: Any) -> bool:
-    """Return whether a value is a number, and valid as `lat` or `lon`. Some devices send -200 without a GPS fix."""
-    return type(value) in (int, float) and (name not in DEGREES_MAX or abs(value) <= DEGREES_MAX[name])
 
 
 def value_at(node: Any, path: str) -> Any:
@@ -127,29 +136,31 @@ def child(node: Any, key: str) -> Any:
     return node.get(key) if type(node) is dict else None
 
 
-def time_and_position(document: dict[Any, Any], content: Any) -> Iterator[tuple[str, str, Any]]:
-    """Yield the time and position found in a payload's envelope, as (name, path, value).
-
-    The envelope is everything outside `content`, the part at a payload rule's `root`. Only the first position is used.
-    Each value is yielded under its own path, and as `time`, `lat` or `lon`. Lists are not searched, because they hold
-    the positions of gateways. No position is yielded if `content` has one.
-    """
+def envelope_times(document: dict[Any, Any]) -> Iterator[tuple[str, str, Any]]:
+    """Yield the times at the top of a payload as (name, path, value): under their own names, and as `time`."""
     for key in _TIME_KEYS:
         if type(document.get(key)) in (str, int, float):
             if key != "time":
                 yield key, key, document[key]
             if _seconds(document[key]) is not None:  # not an uptime
                 yield "time", key, document[key]
+
+
+def envelope_position(document: dict[Any, Any], content: Any) -> Pair | None:
+    """Return the first pair of coordinates outside `content`, the part at a payload rule's `root`, unless that has one.
+
+    Lists are not searched, because they hold the positions of gateways.
+    """
     has_position = type(content) is dict and any(key in content for keys in _POSITION_KEYS for key in keys)
     objects = [] if has_position else [("", document)]
     for prefix, node in objects:  # a breadth-first search: the loop appends to `objects`
-        for keys in _POSITION_KEYS:
-            position = [number_if_obvious(node.get(key)) for key in keys]
-            if all(type(degrees) in (int, float) for degrees in position):
-                paths = prefix + keys[0], prefix + keys[1]
-                yield from zip((*paths, "lat", "lon"), paths * 2, position * 2, strict=True)
-                return
+        for lat, lon in _POSITION_KEYS:
+            if lat in node:
+                values = number_if_obvious(node[lat]), number_if_obvious(node.get(lon))
+                if (pair := Pair((prefix + lat, prefix + lon), values)).has_numbers:
+                    return pair
         inner = ((key, value) for key, value in node.items() if type(value) is dict and value is not content)
         for key, value in inner:
             if len(objects) < _ENVELOPE_OBJECTS and not _GATEWAY.search(str(key)):
                 objects.append((f"{prefix}{key}.", value))
+    return None

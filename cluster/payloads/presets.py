@@ -20,6 +20,10 @@ class Preset(NamedTuple):
     format: str = "auto"
     unless: str = ""
     """A regular expression. The pattern does not apply to a topic in which the expression is found."""
+    registered: tuple[str, ...] = ()
+    """The path prefixes of a location that the server has on file. It applies only to a device that sends none."""
+    suffix: str = ""
+    """The end of a side topic that is read like the device's own topic, unless another payload rule matches it."""
 
 
 def _position(*objects: str) -> dict[str, list[str]]:
@@ -60,6 +64,7 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
                 "snr": ["uplink_message.rx_metadata.0.snr"],
             },
             root="uplink_message.decoded_payload",
+            registered=("uplink_message.locations.user.",),
         ),
     ),
     "chirpstack": (
@@ -73,6 +78,7 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
                 "snr": ["rxInfo.0.snr", "rxInfo.0.loRaSNR"],
             },
             root="object",
+            registered=("deviceInfo.tags.", "tags."),
         ),
     ),
     "zigbee2mqtt": (
@@ -106,6 +112,7 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
             "owntracks/{device...}",
             _NAMED_BY_TOPIC | {"time": ["tst"]} | _position(""),
             unless=r"/(beacon|cmd|dump|event|info|status|step|waypoints?)$",
+            suffix="/event",
         ),
     ),
     "sensor.community": (
@@ -120,6 +127,7 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
                 "pm10": [f"{sensor}P1" for sensor in _AIRROHR_PARTICULATES],
                 "pm25": [f"{sensor}P2" for sensor in _AIRROHR_PARTICULATES],
             },
+            registered=("location.",),
         ),
     ),
     "fiware": (

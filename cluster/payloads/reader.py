@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import islice
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
@@ -35,7 +36,7 @@ from cluster.payloads.decoded import (
     check_readings,
 )
 from cluster.payloads.devices import DeviceTable
-from cluster.payloads.documents import UNDECODED, add_document, add_envelope
+from cluster.payloads.documents import UNDECODED, add_document, add_envelope, configured_position
 from cluster.payloads.flattening import ATTRIBUTES, INTEGER_LOWEST, NAME_BYTES, STRING_BYTES, Collector, encoded_bytes
 from cluster.payloads.formats import (
     DECODERS,
@@ -48,6 +49,7 @@ from cluster.payloads.formats import (
     json_lines,
 )
 from cluster.payloads.garbage import without_collections
+from cluster.payloads.positions import COORDINATES
 from cluster.payloads.rules import AUTO, PayloadRule, TopicMeaning, compile_rules, meaning_of
 from cluster.payloads.senml import is_pack
 from cluster.payloads.sharing import Described
@@ -144,7 +146,7 @@ class PayloadReader:
 
         Sparkplug payloads are decoded with the birth messages of this user.
         """
-        self._rules = compile_rules(rules if devices is None else (*rules, PayloadRule("#")), devices is not None)
+        self._rules = compile_rules(rules, devices is not None)
         self._known: dict[str, TopicMeaning] = {}
         """A cache by topic, which is cleared when it reaches _KNOWN_TOPICS entries."""
 
@@ -553,14 +555,18 @@ class PayloadReader:
             if name in found and str(found[name]) != level:
                 self.losses.record_replaced(message.topic, name)
         if (mapping := meaning.mapping) is not None:
+            copies: list[tuple[str, str, Value]] = []
             for name in mapping.sources:
-                for path, value in mapping.candidates(name, levels, document, found, reading):
-                    if collector.is_valid(value):
-                        added[name] = value
-                        if collector.trace is not None:
-                            path_below_root = path.removeprefix(".".join((*meaning.root, "")))
-                            collector.trace.copied_all([(name, path), (name, path_below_root)])
-                        break
+                if name not in COORDINATES:
+                    candidates = mapping.candidates(name, levels, document, found, reading)
+                    copies += islice(((name, *one) for one in candidates if collector.is_valid(one[1])), 1)
+                elif mapping.position and name == mapping.position.names[0]:
+                    copies += configured_position(collector, meaning, levels, document, reading)
+            for name, path, value in copies:
+                added[name] = value
+                if collector.trace is not None:
+                    path_below_root = path.removeprefix(".".join((*meaning.root, "")))
+                    collector.trace.copied_all([(name, path), (name, path_below_root)])
             mapping.convert_numbers(found)
         if (devices := self.devices) is not None:
             added |= devices.row(message.fixed, levels, added, found)

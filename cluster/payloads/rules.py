@@ -16,13 +16,15 @@ import msgspec
 from cluster.errors import ConfigError
 from cluster.payloads.flattening import NAME_BYTES
 from cluster.payloads.mapping import ValueMapping
-from cluster.payloads.presets import HOST_STATE, KINDS_BY_PAYLOAD, PRESETS, SIDE_TOPICS, STANDARD_TOPICS
+from cluster.payloads.positions import COORDINATES, PositionSources
+from cluster.payloads.presets import HOST_STATE, KINDS_BY_PAYLOAD, PRESETS, SIDE_TOPICS, STANDARD_TOPICS, Preset
 from cluster.wire.content import About
 
 AUTO: Final = "auto"
 """The format of a rule that leaves the format to be detected."""
 
 _PLACE = re.compile(r"\{([^{}/]+?)(\.\.\.)?\}")  # a placeholder: `{name}` or `{name...}`
+_NO_PRESET: Final = Preset("", {})
 _STANDARD = re.compile(STANDARD_TOPICS)
 _KINDS_BY_PAYLOAD = {kind: re.compile(pattern) for kind, pattern in KINDS_BY_PAYLOAD.items()}
 
@@ -40,6 +42,7 @@ class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lists: bool = True
     timezone: str = "UTC"
     split: bool = False
+    units_per_degree: int = 1
 
 
 class TopicMeaning(msgspec.Struct, frozen=True):
@@ -78,13 +81,14 @@ class TopicMeaning(msgspec.Struct, frozen=True):
 class CompiledRule:
     """A payload rule whose topic pattern is compiled to a regular expression."""
 
-    def __init__(self, rule: PayloadRule, has_devices: bool, unless: str = "") -> None:
+    def __init__(self, rule: PayloadRule, has_devices: bool, preset: Preset = _NO_PRESET, suffix: str = "") -> None:
         """Compile the rule. Raises ConfigError if it is invalid.
 
-        Topics in which the regular expression `unless` is found are excluded from the rule.
+        With a `suffix`, the rule matches its topics only if they are followed by it.
         """
         self._pattern, self._names = _topic_pattern(rule.topic)
-        self._unless = re.compile(unless) if unless else None
+        self._unless = re.compile(preset.unless) if preset.unless else None
+        self._suffix = suffix
         unknown = {found[1] for found in _PLACE.finditer(rule.value)} - set(self._names)
         if unknown or not rule.value:
             raise ConfigError(f"value names {sorted(unknown) or 'nothing'}, which is no level of the topic")
@@ -96,7 +100,9 @@ class CompiledRule:
         sources = {name: [paths] if isinstance(paths, str) else paths for name, paths in rule.attributes.items()}
         if rule.timezone != "UTC":
             sources.setdefault("time", ["time"])
-        mapping = ValueMapping(sources, rule.numbers, rule.timezone) if sources or rule.numbers else None
+        has_position = any(name in sources for name in COORDINATES)
+        position = PositionSources(sources, rule.units_per_degree, preset.registered) if has_position else None
+        mapping = ValueMapping(sources, rule.numbers, rule.timezone, position) if sources or rule.numbers else None
         self._sides = [(kind, re.compile(old), new) for kind, old, new in SIDE_TOPICS.get(rule.preset or "", ())]
         root = tuple(rule.root.split(".")) if rule.root else ()
         is_plain = not (root or mapping or has_devices) and rule.format in (AUTO, "json")
@@ -106,7 +112,9 @@ class CompiledRule:
 
     def meaning(self, topic: str) -> TopicMeaning | None:
         """Return how this payload rule reads the topic's messages, or None if the topic does not match."""
-        found = self._pattern.fullmatch(topic)
+        if not topic.endswith(self._suffix):
+            return None
+        found = self._pattern.fullmatch(topic := topic.removesuffix(self._suffix))
         if found is None or (self._unless is not None and self._unless.search(topic)):
             return None
         levels = dict(zip(self._names, found.groups(), strict=True))
@@ -147,21 +155,28 @@ def meaning_of(topic: str, rules: list[CompiledRule], default: TopicMeaning) -> 
 
 def compile_rules(rules: tuple[PayloadRule, ...], has_devices: bool) -> list[CompiledRule]:
     """Expand the presets and compile the rules. Raises ConfigError, which identifies the rule by its position."""
-    compiled = []
+    compiled, last = [], []
     for number, rule in enumerate(rules, 1):
         try:
-            compiled += [CompiledRule(one, has_devices, unless) for one, unless in _expanded(rule)]
+            for one, preset in _expanded(rule):
+                compiled.append(CompiledRule(one, has_devices, preset))
+                if preset.suffix:
+                    last.append(CompiledRule(one, has_devices, preset, preset.suffix))
         except ConfigError as error:
             raise ConfigError(f"payload rule {number} ({rule.topic or rule.preset or 'empty'}): {error}") from None
-    return compiled
+    if has_devices:  # the table applies to every topic
+        last.append(CompiledRule(PayloadRule("#"), has_devices))
+    return compiled + last
 
 
-def _expanded(rule: PayloadRule) -> Iterator[tuple[PayloadRule, str]]:
+def _expanded(rule: PayloadRule) -> Iterator[tuple[PayloadRule, Preset]]:
     """Yield the rule once for each topic pattern of its preset. The rule's own settings override the preset's."""
+    if rule.units_per_degree != 1 and not rule.attributes.keys() >= set(COORDINATES):
+        raise ConfigError("units_per_degree needs the paths of both lat and lon in attributes")
     if rule.preset is None:
         if not rule.topic:
             raise ConfigError("a rule needs a topic or a preset")
-        yield rule, ""
+        yield rule, _NO_PRESET
         return
     if rule.preset not in PRESETS:
         raise ConfigError(f"the presets are {', '.join(PRESETS)}")
@@ -175,7 +190,8 @@ def _expanded(rule: PayloadRule) -> Iterator[tuple[PayloadRule, str]]:
             attributes={**preset.attributes, **rule.attributes},
             numbers=rule.numbers or preset.numbers,
         )
-        yield merged, preset.unless
+        has_own_position = rule.attributes.keys() >= set(COORDINATES)
+        yield merged, preset._replace(registered=()) if has_own_position else preset
 
 
 def _topic_pattern(topic_filter: str) -> tuple[re.Pattern[str], tuple[str, ...]]:

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from cluster.payloads.decoded import UndecodableError
 from cluster.payloads.formats import DECODERS, JSON_ERRORS, OPAQUE, decode_strict_json, detect
+from cluster.payloads.positions import UNUSABLE
 from cluster.payloads.rules import AUTO, TopicMeaning
 from cluster.payloads.sparkplug import SparkplugDecoder
 
@@ -49,7 +50,7 @@ class DecodingLosses:
         self.unread = 0
         """The number of non-empty payloads that yielded no attribute."""
         self.skipped = 0
-        """The number of values that did not become attributes: broken, too many, too long or wrongly named."""
+        """The number of values that did not become attributes: broken, beyond a limit, wrongly named or no position."""
         self._samples: dict[str, _Sample] = {}
         """By topic, least recent first."""
         self._incomplete: dict[tuple[str, str], tuple[str, str, int]] = {}
@@ -77,7 +78,12 @@ class DecodingLosses:
     ) -> None:
         """Count a payload's skipped values. `skips` has the name and the reason for the first of them."""
         self.skipped += count
-        name, reason = skips[0]
+        others = [one for one in skips if not one[1].startswith(UNUSABLE)]
+        if position := next((reason for _, reason in skips if reason.startswith(UNUSABLE)), ""):
+            self._record_incomplete("position", topic, client_id, f"has {position}")
+        if not others:
+            return
+        name, reason = others[0]
         first = f"{name[:SAMPLE_CHARACTERS]!a} is {reason}" if name else f"they are {reason}"
         problem = f"has values that were skipped ({count:,}): {first}{advice}"
         self._record_incomplete("cut" if advice else "skipped", topic, client_id, problem)

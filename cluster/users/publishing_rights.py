@@ -292,14 +292,15 @@ class PublishingRights:
         row = payloads.devices.row(values) if payloads.devices is not None else {}
         mapped: Stated = {}
         for name in names:
-            found = stated.get(name, [])
+            found = [mapping.converted(name, one, name) for one in stated.get(name, [])]
             for path in mapping.sources.get(name, ()):
                 written = [levels[path]] if path in levels else stated.get(path, [])
                 copied = [one for one in written if one is not None and one == one]  # neither null nor NaN
                 if copied:
-                    found = [*found, *([row[name]] if name in row else copied)]
+                    copied, source = ([row[name]], "") if name in row else (copied, path)
+                    found += [mapping.converted(name, one, source) for one in copied]
                     break
-            mapped[name] = [mapping.converted(name, one) for one in found]
+            mapped[name] = found
         return mapped
 
     def _sparkplug(self, topic: str, payload: bytes, payloads: PayloadReader) -> Any:

@@ -35,6 +35,14 @@ def test_the_example_rules_and_devices_place_a_reading(tmp_path) -> None:
     assert reader.attributes("geo", feature) == {"station": "n1", "lat": 40.4, "lon": -3.7, "no2": 3, "topic": "geo"}
 
 
+def test_the_examples_of_positions_give_one() -> None:
+    rows = re.findall(r"\| `(.+?)` \| `(.+?)` \|$", manual.marked("reference/payloads.md", "positions"), re.MULTILINE)
+    assert len(rows) == 5
+    for payload, keys in rows:
+        reader = payload_reader(config_from(yaml.safe_load(f"mqtt: {{payloads: [{{topic: t, {keys}}}]}}")))
+        assert reader.attributes("t", payload.encode()).items() >= {"lat": 60.17, "lon": 24.94}.items()
+
+
 @pytest.mark.parametrize(
     ("origin", "is_local", "status"),
     [

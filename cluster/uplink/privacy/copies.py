@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from cluster.helpers.timestamps import unambiguous_seconds_at
 from cluster.payloads.decoded import CUT, TooManyReadingsError
-from cluster.payloads.degrees import degrees_of
+from cluster.payloads.degrees import degrees_of, pair_in
 from cluster.payloads.flattening import NAME_KEYS
 from cluster.payloads.mapping import ValueMapping
 from cluster.payloads.reader import PayloadReader
@@ -37,6 +37,8 @@ MADE_NAMES: Final = frozenset({"lat", "lon", "time", "station"})
 SMALL: Final = range(-999, 1000)
 """The numbers that are too often equal by chance to count as copies for that alone."""
 
+_SCALES: Final = (10**5, 10**6, 10**7)
+"""The usual values of `units_per_degree`. Those of another cluster's payload rules are not known."""
 _NO_TOPIC: Final = TopicMeaning({})
 _VALUE = re.compile(r"((?:.*?\.)??)(\d+\.)?value(\..*)?", re.DOTALL)  # groups: prefix, list index, rest
 
@@ -214,6 +216,11 @@ def _conversions(value: Any) -> set[Any]:
     found = {value, unambiguous_seconds_at(value)}
     if type(value) is str:
         found |= {number_if_possible(value), degrees_of("lat", value), degrees_of("lon", value)}
+    # A coordinate may come from a pair in one field, or from a scaled integer. Whole degrees are equal by chance.
+    coordinates = list(map(number_if_obvious, pair_in(value) or ())) if type(value) is str else []
+    if type(value) is int and abs(value) >= _SCALES[0]:
+        coordinates = [value / scale for scale in _SCALES]
+    found.update(one for one in coordinates if type(one) is float and one % 1)
     return found - {None, ""}
 
 

@@ -9,6 +9,7 @@ from actors.lifecycle.reloading import _plan
 from actors.startup.run_files import ConfigFile, RunFile
 from cluster.config import load_config
 from cluster.config.changes import fingerprints
+from cluster.config.portable import portable
 from cluster.readings.devices import with_devices
 
 
@@ -17,7 +18,7 @@ def test_an_unchanged_file_is_no_change_for_a_cluster_of_0_22(tmp_path, monkeypa
     (tmp_path / "s.csv").write_text("index,station,lat,lon\n1,shed,1,2\n")
     (path := tmp_path / "c.yaml").write_text("mqtt: {devices: {file: s.csv}}")
     config = load_config(path)
-    written, running = (msgspec.to_builtins(one) for one in (config, with_devices(config)))
+    written, running = (portable(one) for one in (config, with_devices(config)))
     for settings in (written, running):
         del settings["hide_empty"], settings["mqtt"]["devices"]["second_key"]
         settings["client_limits"]["worst_case_steps"] = 50_000

@@ -6,7 +6,7 @@ import pytest
 from cluster.config import config_from, load_config
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.errors import ConfigError
-from cluster.readings.devices import with_devices
+from cluster.readings.devices import describe_devices, with_devices
 
 ROOF = {"lat": 40.423, "lon": -3.712}
 
@@ -57,7 +57,8 @@ def test_the_identifier_may_come_from_the_payload_or_be_the_topic(load):
         ("station,lat,lon\na,1,2\na,3,4\n", "station 'a' occurs twice"),
         ("station,lat,lon\na,1,2\n,3,4\n", "the row with 3, 4 has no station"),
         ("station,lat,lon\na,1,2\nb,3,\n", "station 'b' has only one of lat and lon"),
-        ("station,lat,lon\na,4474000,440000\n", "has lat '4474000'; expected degrees from -90 to 90"),
+        ("station,lat,lon\na,4474000,440000\n", "has lat '4474000' .* from -90 to 90 .* projected"),
+        ("station,lat,lon\na,139.7,35.7\n", "swapped"),
         ("station,lat,lon\na,1,2\nb,3 W,40 N\nc,1,2\n", "has lat '3 W'"),
         ("station,lat,lon\na,1,2\nb,40,4,3,7\nc,1,2\n", "s.csv:3: 5 fields"),
         ('station,lat,lon\na,1,2\n"b,1,2\n"c",1,2\n', "s.csv:3: a quote is opened"),
@@ -104,3 +105,37 @@ def test_a_missing_file_and_the_decimal_mark(load):
 
 def test_a_device_may_be_named_like_a_summary_row(load):
     assert load("station,lat,lon\nShell,1,2\nTotal,3,4\n").attributes("air/Total", b"1")["lat"] == 3
+
+
+@pytest.mark.parametrize(
+    ("table", "lat", "lon"),
+    [
+        ("X,Y,station\n-3.712,40.423,roof\n", "Y", "X"),
+        ("Sensors\n\nstation;Latitude (°);Longitude (°)\nroof;40,4230;-3,712\n", "Latitude (°)", "Longitude (°)"),
+        ('station,geo_point_2d\nroof,"40.423, -3.712"\n', "geo_point_2d", "geo_point_2d"),
+    ],
+)
+def test_other_columns_are_suggested_and_work_once_named(load, caplog, table, lat, lon):
+    assert "lat" not in load(table).attributes("air/roof", b"1")
+    setting = f"latitude: {lat!r}, longitude: {lon!r}"
+    assert setting in caplog.text
+    assert load(table, f"{{file: s.csv, {setting}}}").attributes("air/roof", b"1").items() >= ROOF.items()
+
+
+@pytest.mark.parametrize(
+    ("lon", "complaint"), [("E", "no column 'E' for the position; found station, X, Y"), ("y", "expected one such as")]
+)
+def test_a_wrongly_named_column_is_refused(load, lon, complaint):
+    with pytest.raises(ConfigError, match=complaint):
+        load("station,X,Y\na,1,2\n", f"{{file: s.csv, latitude: Y, longitude: {lon}}}")
+
+
+def test_a_row_at_zero_has_no_position(load, caplog):
+    assert load("station,lat,lon\nvan,0,0\n").attributes("air/van", b'{"lat":1,"lon":2}')["lat"] == 1
+    assert "0, 0 is no position, and is ignored for van" in caplog.text
+
+
+def test_the_summary_shows_the_extent_so_that_swapped_columns_are_noticed():
+    rows = {"a": ROOF, "b": {"lat": 41, "lon": 2}, "c": {}}
+    (line,) = describe_devices(config_from({"mqtt": {"devices": {"key": "station", "rows": rows}}}))
+    assert "2 with a position (latitude 40.423 to 41, longitude -3.712 to 2)" in line

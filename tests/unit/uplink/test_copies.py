@@ -21,6 +21,7 @@ from tests.unit.uplink.privacy_support import PLACE, POWER, TTN, result, setting
 LAT, LON = 40.417234, -3.703712
 NO_POWER, NO_NAME, NO_PATIENT = {"without": ["power"]}, {"without": ["name"]}, {"never": "exists patient"}
 POSITION = {"attributes": {"lat": "latitude", "lon": "longitude"}}
+ONE_FIELD, SCALED = {"attributes": {"lat": "p", "lon": "p"}}, POSITION | {"units_per_degree": 10**6}
 AIRROHR = [{"value_type": "GPS_lat", "value": str(LAT)}, {"value_type": "GPS_lon", "value": str(LON)}]
 
 
@@ -45,6 +46,11 @@ def outcomes(payload, rule, rules, *, topic="t", knows_rules=True, has_payload=T
         ({"m": [{"name": "power", "value": 2349}]}, {}, NO_POWER),
         ([{"m": [{"key": "power", "value": 1}, {"key": "power", "value": "2349"}]}] * 2, {}, {"coarsen": [POWER]}),
         ([{"latitude": LAT, "longitude": LON}] * 2, POSITION, {"coarsen": [PLACE]}),
+        ([{"p": f"{LAT},{LON}"}] * 2, ONE_FIELD, {"coarsen": [PLACE]}),
+        ([{"p": {"type": "Point", "coordinates": [LON, LAT]}}] * 2, ONE_FIELD, {"coarsen": [PLACE]}),
+        ({"p": {"type": "Point", "coordinates": [LON, LAT]}}, ONE_FIELD, {"without": ["p.coordinates"]}),
+        ([{"latitude": 40417234, "longitude": -3703712}] * 2, SCALED, {"coarsen": [PLACE]}),
+        ({"lat": LAT, "lon": 181, "t": 1}, {"attributes": {"lat": "lat", "lon": "lon"}}, {"without": ["lat", "lon"]}),
         (f'power,id=a value=2349,note="{"x" * 256}"', {}, NO_POWER),
         ("power,id=a value=2349\npower,id=b value=2349", {}, {"coarsen": [POWER]}),
         ("power|2349|t|1", {}, NO_POWER),
@@ -62,7 +68,7 @@ def test_a_copy_does_not_leave(payload, rule, rules, split, way):
     topic = "people/Anabel/air" if "topic" in rule else "t"
     for outcome in outcomes(payload, rule | {"split": split}, rules, topic=topic, **way):
         assert isinstance(outcome, Leaves)
-        for private in ("2349", "Anabel", str(LAT), str(LON)):
+        for private in ("2349", "Anabel", "417234", "703712"):
             assert private not in repr(outcome)
 
 

@@ -238,3 +238,24 @@ async def test_a_device_replaces_its_own_retained_message_after_its_role_has_cha
         assert await retain(b, "one", b"3") == Reason.QUOTA_EXCEEDED
         assert [await retain(a, "one", b"4"), await retain(a, "two", b"")] == [0, 0]
         assert await retained(local) == [("one", 4)]
+
+
+@pytest.mark.parametrize(
+    ("rule", "payload"),
+    [
+        ({"attributes": {"lat": "p", "lon": "p"}}, b'{"p": "%d.5,24.5"}'),
+        ({"attributes": {"lat": "p", "lon": "p"}}, b'{"p": {"type": "Point", "coordinates": [24.5, %d.5]}}'),
+        ({"attributes": {"lat": "lat", "lon": "lon"}, "units_per_degree": 100}, b'{"lat": %d50, "lon": 2450}'),
+    ],
+)
+def test_a_role_tests_a_position_as_its_payload_rule_reads_it(rule, payload):
+    reader, role = PayloadReader((PayloadRule("t", **rule),)), permission(publish="within(lat, lon, 60, 24, 61, 25)")
+
+    def publish(body):
+        carried = content_attributes(Content(payload=body), 65_536)
+        role.published(msgspec.msgpack.encode(carried | reader.attributes("t", body)), reader, is_mqtt=True)
+
+    publish(payload % 60)
+    for refused in (payload % 50, (payload % 50)[:-1] + b"," + (payload % 60)[1:]):  # the second has its keys twice
+        with pytest.raises(NotPermittedError):
+            publish(refused)

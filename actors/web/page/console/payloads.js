@@ -46,7 +46,7 @@ function answerView({ unread, skipped_values, samples, incomplete = [], missing 
         </section>`
       : nothing}
     <p class="muted">
-      Single values that were skipped because they were broken or beyond a limit: ${count(skipped_values)}.
+      Single values that were skipped because they were broken, beyond a limit or an unusable position: ${count(skipped_values)}.
       Both counts start when a connection point starts.
     </p>`;
 }

@@ -1,0 +1,139 @@
+"""Takes a message's position from the paths that its payload rule lists for `lat` and `lon`.
+
+Both coordinates come from one *source*, or neither is taken. A source is a group of paths that differ only in the
+coordinate's name, such as `gps.lat` and `gps.lng`. A path that is listed for both coordinates is a field that holds
+the pair. `geo.is_position` decides whether a pair is usable.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import product, zip_longest
+from typing import Any, Final, NamedTuple
+
+from cluster.language.geo import is_place, is_position
+from cluster.payloads.degrees import degrees_of, pair_in
+
+COORDINATES: Final = ("lat", "lon")
+UNUSABLE: Final = "an unusable position: "
+"""The start of the reason for which a position is skipped. Reasons omit the coordinates, because they are logged."""
+ABSENT: Final = object()
+
+_COORDINATE_NAME = re.compile(r"lat(?:itude?)?|lon(?:gitude?|g)?|lng", re.IGNORECASE)
+_LATITUDE_NAME = re.compile(r"(?i:latitude|latl(?:ng|on)|(?:^|[._])lat$)|[a-z]Lat$")
+_NODES_SEARCHED: Final = 64  # the maximum number of objects and lists in which `unread_position` looks
+_SCALED_MIN: Final = 1000  # a smaller number that is out of range is a marker such as 181 or -200
+
+
+class Pair(NamedTuple):
+    """The latitude and longitude that one source has in a message. A missing one is ABSENT."""
+
+    paths: tuple[str, str]
+    values: tuple[Any, Any]
+
+    def problem(self) -> str:
+        """Return why the pair is no position, or "" if it is one."""
+        lat, lon = self.values
+        if is_position(lat, lon):
+            return ""
+        if lat is ABSENT or lon is ABSENT:
+            cause = f"lacks the {'latitude' if lat is ABSENT else 'longitude'}"
+        elif lat is None or lon is None or lat == lon == 0:
+            cause = f"is {'0, 0' if lat == lon == 0 else 'null'}, which means that there is no fix"
+        elif not self.has_numbers:
+            is_one_field = self.paths[0] == self.paths[1]
+            cause = 'is neither "lat,lon" nor a GeoJSON point' if is_one_field else "is not two numbers"
+        elif is_place(lon, lat):
+            cause = "is out of range; latitude and longitude may be swapped"
+        elif max(abs(lat), abs(lon)) >= _SCALED_MIN:
+            cause = "is not in degrees; for scaled integers, set `units_per_degree` in the payload rule"
+        else:
+            cause = "is out of range, which usually means that there is no fix"
+        return f"{UNUSABLE}{', '.join(map(ascii, dict.fromkeys(self.paths)))} {cause}"
+
+    @property
+    def has_numbers(self) -> bool:
+        return type(self.values[0]) in (int, float) and type(self.values[1]) in (int, float)
+
+
+class PositionSources:
+    """The sources of one payload rule, in order of preference.
+
+    Args:
+        paths: The paths for `lat` and `lon`. If a rule lists only one coordinate, the other is the payload's own.
+        registered: The path prefixes of a location that a network server has on file for the device.
+    """
+
+    def __init__(self, paths: Mapping[str, Sequence[str]], units_per_degree: float, registered: tuple[str, ...]):
+        self.names = [name for name in COORDINATES if name in paths]
+        self.registered = registered
+        self._units = units_per_degree
+        lats, lons = (paths.get(name) or [name] for name in COORDINATES)
+        self._whole = set(lats) & set(lons)
+        by_lat, by_lon = self._by_stem(lats), self._by_stem(lons)
+        sources = [(group, by_lon[stem]) for stem, group in by_lat.items() if stem in by_lon]
+        # Names such as `y` and `coordinates.1` do not show their partner, so they are paired in the order listed.
+        other_lats = [group for stem, group in by_lat.items() if stem not in by_lon]
+        other_lons = [group for stem, group in by_lon.items() if stem not in by_lat]
+        if len(other_lats) == len(other_lons):
+            sources += zip(other_lats, other_lons, strict=True)
+        else:
+            mixed = product(other_lats or by_lat.values(), other_lons or by_lon.values())
+            sources += (one for one in mixed if not any(group[0].startswith(registered) for group in one))
+        self._sources = sorted(sources, key=lambda one: (lats.index(one[0][0]), lons.index(one[1][0])))
+
+    def _by_stem(self, paths: Sequence[str]) -> dict[str, list[str]]:
+        groups: dict[str, list[str]] = {}
+        for path in paths:
+            groups.setdefault(path if path in self._whole else _COORDINATE_NAME.sub("*", path), []).append(path)
+        return groups
+
+    def degrees(self, name: str, path: str, value: Any) -> Any:
+        """Convert the value at one of the paths to the coordinate `name`. Return it unchanged if it is no number."""
+        one = value
+        if path in self._whole:
+            one = pair[COORDINATES.index(name)] if (pair := pair_in(value)) else None
+        if type(one) is str:
+            one = degrees_of(name, one.strip())
+        if type(one) not in (int, float) or not abs(one) < 2**64:
+            return str(value) if path in self._whole and type(value) in (int, float) else value  # not a pair
+        return one if self._units == 1 else one / self._units
+
+    def pairs(self, lookup: Callable[[str], Any]) -> Iterator[Pair]:
+        """Yield the pair of each source that a message has. `lookup` returns the value at a path, or ABSENT."""
+
+        def present(name: str, paths: list[str]) -> Iterator[tuple[str, Any]]:
+            for path in paths:
+                if (value := lookup(path)) is not ABSENT:
+                    yield path, self.degrees(name, path, value)
+
+        for lats, lons in self._sources:
+            for lat, lon in zip_longest(present("lat", lats), present("lon", lons)):
+                if (lat and "lat" in self.names) or (lon and "lon" in self.names):
+                    lat, lon = lat or (lats[0], ABSENT), lon or (lons[0], ABSENT)
+                    yield Pair((lat[0], lon[0]), (lat[1], lon[1]))
+
+    def is_usable(self, pair: Pair) -> bool:
+        """Return whether to copy a pair. A rule with one coordinate also copies it if the message has no other."""
+        if len(self.names) == 1 and ABSENT in pair.values:
+            return is_position(*(1 if one is ABSENT else one for one in pair.values))
+        return is_position(*pair.values)
+
+
+def unread_position(content: Any) -> tuple[str, str] | None:
+    """Find a value that looks like a latitude in the part of a payload at `root`. Return its path and a reason.
+
+    It is reported rather than read: its name shows neither its unit nor its age, and a guess could put a device on a
+    public map.
+    """
+    nodes = [("", content)] if type(content) in (dict, list) else []
+    for prefix, node in nodes:  # a breadth-first search: the loop appends to `nodes`
+        for key, value in node.items() if type(node) is dict else enumerate(node[:_NODES_SEARCHED]):
+            if type(value) in (dict, list):
+                if len(nodes) < _NODES_SEARCHED:
+                    nodes.append((f"{prefix}{key}.", value))
+            elif value == "Latitude" or (type(key) is str and _LATITUDE_NAME.search(key)):
+                path = f"{prefix}{key}"[:100]
+                return path, f"{UNUSABLE}the payload rule does not read {path!a}; name `lat` and `lon` in `attributes`"
+    return None
