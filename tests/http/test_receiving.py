@@ -187,3 +187,42 @@ async def test_an_event_source_reads_the_stream(tmp_path):
         command = [NODE, "-e", program, EVENT_SOURCE, f"{api.url}/v1/events?initial=valid"]
         done = await asyncio.to_thread(subprocess.run, command, capture_output=True, timeout=60, check=True)
     assert done.stdout.decode() == "año\n"
+
+
+@pytest.mark.full
+@conversation
+async def test_current_tests_where_each_device_is_now(tmp_path, monkeypatch):
+    set_users(tmp_path, ROLES | {"viewer": {"receive": 'van == "parked"', "past": "1d"}})
+    depot, away, now = {"lat": 60.17, "lon": 24.94}, {"lat": 60.2, "lon": 25.0}, time.time()
+    trips = {
+        "left": [depot, away],
+        "parked": [away, depot | {"battery": 90, "cells": [1, 9]}, {"battery": 10, "cells": [2]}],
+        "no fix": [depot, {"lat": 0, "lon": 0}, {"lat": 91, "lon": 181}, {"lat": 60.2}, {"lat": None, "lon": None}],
+        "backlog": [away | {"time": now - 60}, depot | {"time": now - 600}],
+        "ahead": [depot | {"time": now + 1800}, away],
+        "never": [{"lat": 0, "lon": 0}],
+    }
+    near = "near(lat, lon, 60.17, 24.94, 500)"
+    async with api_of(tmp_path, output=OUTPUT) as api:
+        readings = [{"van": van} | one for van, trip in trips.items() for one in trip]
+        await api.post("publish?valid_for=1h", readings, user="boss")
+
+        async def vans(filter, user="boss", current="true", **more):
+            found = await api.get("latest", user=user, filter=filter, per="van", current=current, **more)
+            return {one["attributes"].pop("van"): one["attributes"] for one in found["readings"]}
+
+        assert (await vans(near, current="false")).keys() == trips.keys() - {"never"}
+        for source in ({}, {"since": "1m"}):
+            parked = depot | {"battery": 10, "cells.0": 2}
+            assert await vans(near, **source) == {"parked": parked, "no fix": depot}
+            assert await vans(near, "viewer", **source) == {"parked": parked}
+        assert (await vans(f"not {near}")).keys() == {"left", "backlog", "ahead"}
+        assert (await vans(f"{near} and battery < 20", limit=1)).keys() == {"parked"}
+        assert await vans("lat < 1 or any(cells) == 9") == {}
+        assert "needs per" in (await api.get("latest", 400, "boss", current="true"))["error"]
+        asked = {"current": "true", "per": "van"}
+        await api.get("latest", 400, "boss", filter="n >> 1", **asked)
+        await api.get("latest", 400, "boss", filter='condition == "warm"', **asked)
+        await api.get("latest", 422, "boss", filter=near, limit=1, **asked)
+        monkeypatch.setattr(receiving, "DEVICES_MAX", 5)
+        assert "5 devices" in (await api.get("latest", 422, "boss", filter=near, **asked))["error"]

@@ -9,4 +9,5 @@ The API is a client of the cluster. It connects as the caller, so the cluster ap
     clients      the callers' connections to the cluster
     publishing   `/v1/publish`, `/v1/topics/` and the webhooks of LoRaWAN network servers
     receiving    `/v1/latest` and `/v1/events`
+    current      which devices match a filter now
 """

@@ -57,6 +57,7 @@ class LatestParameters(Parameters):
     since: Since | None = None
     partial: Partial = False
     per: Annotated[str, Meta(min_length=1, description="The attribute that names a device.")] | None = None
+    current: Annotated[bool, Meta(description="With `per`: test only each device's newest values.")] = False
     limit: Annotated[int, Meta(ge=1, le=100_000, description="Refuse a result with more readings.")] = READINGS_MAX
 
 

@@ -21,6 +21,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from actors.web.api.current import DeviceStates
 from actors.web.api.forms import (
     EventsParameters,
     HttpError,
@@ -34,11 +35,16 @@ from actors.web.api.logins import Caller, Logins
 from actors.web.bodies import list_response
 from cluster.client import Client, Notification, Subscription
 from cluster.client.filters import has_rule
-from cluster.config import WebSettings
+from cluster.config import Config
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.helpers.quota import Quota
 from cluster.helpers.timestamps import iso_text
+from cluster.helpers.turns import in_turns
+from cluster.language import F
+from cluster.language.filter import read_filter
+from cluster.language.inputs import tree_inputs
 from cluster.language.replay_clauses import NOW, Past, past_of, split_past, with_past
+from cluster.wire.results import NAME_ATTRIBUTE
 
 HEARTBEAT_S = 15.0
 """Interval of the writes that keep proxies from closing an idle stream, and of the checks of its login."""
@@ -47,6 +53,8 @@ POLL_S = 1.0
 WRITE_S = 60.0
 """A stream is closed if its caller reads nothing for this long."""
 LATEST_S = 60.0
+DEVICES_MAX = 100_000
+"""Maximum number of devices whose states one request with `current` holds."""
 OVERLAP_S: Final = 60
 """How far before `Last-Event-ID` a stream resumes. Publishers are ordered only among themselves, not by time."""
 TICKET_S = 60
@@ -67,12 +75,12 @@ class _IssuedTicket:
 class Receiving:
     """The handlers of the subscribing routes. `connect` takes the arguments of `local_client`."""
 
-    def __init__(self, settings: WebSettings, logins: Logins, connect: Callable[..., Client]) -> None:
-        self._settings = settings
+    def __init__(self, config: Config, logins: Logins, connect: Callable[..., Client]) -> None:
+        self._settings, self._filter_limits = config.web, config.filter_limits
         self._logins = logins
         self._connect = connect
         self._open: Counter[str] = Counter()  # by the caller's address
-        self._viewers = Quota(settings.viewers)
+        self._viewers = Quota(config.web.viewers)
         self._tickets: dict[str, _IssuedTicket] = {}  # oldest first
 
     async def ticket(self, _: web.Request, caller: Caller, __: Parameters, ___: bytes) -> Ticket:
@@ -98,35 +106,33 @@ class Receiving:
             raise HttpError(400, "parameter", "since needs per, the attribute that names a device")
         if given.partial and given.since is None:
             raise HttpError(400, "parameter", "partial needs since")
-        newest: dict[object, Notification] = {}
-
-        def add(found: list[Notification]) -> None:
-            for one in found:
-                value = None if given.per is None else one.attributes.get(given.per)
-                # True and 1 must be different keys.
-                key = one if given.per is None else (value, isinstance(value, bool))
-                if (given.per is None or value is not None) and one.time >= newest.get(key, one).time:
-                    newest[key] = one
-            if len(newest) > given.limit:
-                reason = f"more than {given.limit:,} readings match; narrow the filter or raise limit"
-                raise HttpError(422, "limit", reason)
-
         try:
             async with self._client_of(caller) as client, asyncio.timeout(LATEST_S):
-                if given.since is None:
-                    retained = await client.subscribe(given.filter, policy="disconnect", initial="valid", wakes=False)
-                    add(await retained.caught_up())
-                else:
-                    past = await client.subscribe(
-                        given.filter, since=given.since, before="now", partial=given.partial, wakes=False
-                    )
-                    while batch := await past.take():
-                        add(batch)
+                found = await (self._current(client, caller, given) if given.current else _last_matches(client, given))
         except TimeoutError:
             raise HttpError(504, "timeout", f"the search took more than {LATEST_S:g} s; narrow it") from None
-        response = await list_response(sorted(newest.values(), key=lambda one: one.time), _reading, b'{"readings":%b}')
+        response = await list_response(sorted(found, key=lambda one: one.time), lambda one: one, b'{"readings":%b}')
         response.headers["Cache-Control"] = "no-store"
         return response
+
+    async def _current(self, client: Client, caller: Caller, given: LatestParameters) -> list[Reading]:
+        """Return the states that match the filter. The cluster applies the role to the readings behind them."""
+        if given.per is None:
+            raise HttpError(400, "parameter", "current needs per, the attribute that names a device")
+        filter = read_filter(given.filter, caller.permission.filter_limits(self._filter_limits))
+        if NAME_ATTRIBUTE in tree_inputs(filter.tree):
+            raise HttpError(400, "filter", "current tests readings; a condition's retained results are always current")
+        states, found = DeviceStates(filter, given.per, self._settings.readings), []
+        async for batch in _batches(client, str(F[given.per].exists()), given):
+            async for one in in_turns(batch):
+                states.add(one)
+            if len(states.devices) > DEVICES_MAX:
+                raise HttpError(422, "limit", f"current tests at most {DEVICES_MAX:,} devices; shorten since")
+        async for device in in_turns(states.devices):
+            if match := states.matching(device):
+                found.append(msgspec.structs.replace(_reading(match[0]), attributes=match[1]))
+                _check_count(len(found), given)
+        return found
 
     async def events(
         self, request: web.Request, caller: Caller, given: EventsParameters, _: bytes
@@ -210,6 +216,36 @@ class Receiving:
                 del self._open[address]
             ticket.streams -= 1
             ticket.ends_s = time.monotonic() + TICKET_S
+
+
+async def _batches(client: Client, filter: str, given: LatestParameters) -> AsyncIterator[list[Notification]]:
+    """Yield the retained readings that match, or with `since` the stored ones."""
+    if given.since is None:
+        retained = await client.subscribe(filter, policy="disconnect", initial="valid", wakes=False)
+        yield await retained.caught_up()
+    else:
+        past = await client.subscribe(filter, since=given.since, before="now", partial=given.partial, wakes=False)
+        while batch := await past.take():
+            yield batch
+
+
+async def _last_matches(client: Client, given: LatestParameters) -> list[Reading]:
+    """Return the readings that match, or with `per` the last accepted match of each device."""
+    newest: dict[object, Notification] = {}
+    async for batch in _batches(client, given.filter, given):
+        for one in batch:
+            value = None if given.per is None else one.attributes.get(given.per)
+            # True and 1 must be different keys.
+            key = one if given.per is None else (value, isinstance(value, bool))
+            if (given.per is None or value is not None) and one.time >= newest.get(key, one).time:
+                newest[key] = one
+        _check_count(len(newest), given)
+    return [_reading(one) async for one in in_turns(newest.values())]
+
+
+def _check_count(count: int, given: LatestParameters) -> None:
+    if count > given.limit:
+        raise HttpError(422, "limit", f"more than {given.limit:,} readings match; narrow the filter or raise limit")
 
 
 async def _subscribe(

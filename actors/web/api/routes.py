@@ -86,7 +86,7 @@ ROUTES: Final = (
         "GET",
         "/v1/latest",
         "latest",
-        "Return the retained readings that match, or with `since` the last reading of each device.",
+        "Return the retained readings that match, or with `current` the devices that match now.",
         forms.LatestParameters,
         forms.Readings,
     ),
@@ -139,7 +139,7 @@ class _Api:
         self._logins = Logins(site.config)
         self._clients = PublishingClients(site.connect)
         self._publishing = Publishing(site.config, self._clients)
-        self._receiving = Receiving(self._settings, self._logins, site.connect)
+        self._receiving = Receiving(site.config, self._logins, site.connect)
         self._bodies = Bodies()
 
     async def running(self, _: web.Application) -> AsyncIterator[None]:
