@@ -1,6 +1,18 @@
 """Reads the matched output and the pipeline's tables with Apache Spark. Requires the `spark` extra."""
 
 from cluster.errors import SparkError
-from cluster.spark import find_java, flag, follow, number, read, read_table, register, session, text
+from cluster.spark import distance, find_java, flag, follow, number, read, read_table, register, session, text
 
-__all__ = ["SparkError", "find_java", "flag", "follow", "number", "read", "read_table", "register", "session", "text"]
+__all__ = [
+    "SparkError",
+    "distance",
+    "find_java",
+    "flag",
+    "follow",
+    "number",
+    "read",
+    "read_table",
+    "register",
+    "session",
+    "text",
+]

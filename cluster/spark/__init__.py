@@ -26,7 +26,7 @@ Requires the `spark` extra.
     storage       a folder or an S3 prefix as Spark sees it
     filters       translates a filter into a Spark column
     terms         translates arithmetic, `lower` and comparisons between attributes
-    places        translates the geo predicates
+    places        positions, distances and the geo predicates
     attributes    selects an attribute as a column, regardless of its type
     devices       whether a row is a reading, and the name of its device
     jobs/         the jobs of `kittiwake analyse`
@@ -38,7 +38,8 @@ from __future__ import annotations
 from cluster.spark.attributes import flag, number, text
 from cluster.spark.frames import follow, read
 from cluster.spark.java import find_java
+from cluster.spark.places import distance
 from cluster.spark.session import register, session
 from cluster.spark.tables import read_table
 
-__all__ = ["find_java", "flag", "follow", "number", "read", "read_table", "register", "session", "text"]
+__all__ = ["distance", "find_java", "flag", "follow", "number", "read", "read_table", "register", "session", "text"]

@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
+from cluster.client.filters import has_rule
 from cluster.errors import FilterError, SparkError
 from cluster.language.filter import Filter, parse
 from cluster.language.replay_clauses import time_us
@@ -70,6 +71,11 @@ def read_options(given: Mapping[str, str], *, is_stream: bool = False) -> Option
 def _filter(text: str | None) -> Filter | None:
     if text is None:
         return None
+    if has_rule(text):
+        raise SparkError(
+            "option filter: Spark runs no rules, and thus no `in_zone`. Define the rule as a condition, "
+            'and read its results with the filter condition == "NAME"'
+        )
     try:
         return parse(text)
     except FilterError as error:

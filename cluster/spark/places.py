@@ -1,9 +1,9 @@
-"""Translates the geo predicates into Spark columns, with exactly the results of `cluster.language.evaluate`.
+"""Positions, distances and the geo predicates as Spark columns.
 
-A box needs only comparisons. For a polygon the reference uses fractions, which Spark lacks, and for a circle Java's
-sine may differ from Python's in the last bit. Spark therefore decides only the positions for which rounding cannot
-matter. The driver collects the few others, which are on the boundary or within nanometres of it, and asks the
-reference.
+The predicates have exactly the results of `cluster.language.evaluate`. A box needs only comparisons. For a polygon the
+reference uses fractions, which Spark lacks, and for a circle Java's sine may differ from Python's in the last bit.
+Spark therefore decides only the positions for which rounding cannot matter. The driver collects the few others, which
+are on the boundary or within nanometres of it, and asks the reference.
 """
 
 from __future__ import annotations
@@ -30,19 +30,58 @@ _X1, _Y1, _X2, _Y2 = range(4)  # the elements of an edge: x is the longitude, an
 def inside(predicate: GeoPredicate, rows: DataFrame) -> Column:
     """Return whether a row's position is in the box, circle or polygon, or null if a coordinate is not a number."""
     y, x = number(F.lit(predicate.latitude)), number(F.lit(predicate.longitude))
-    is_valid = y.between(-90, 90) & x.between(-180, 180)
+    is_valid = _is_place(y, x)
     if isinstance(predicate, WithinBox):
         contains = _in_box(predicate, y, x)
     else:
         contains, is_close = (
             _in_circle(predicate, y, x) if isinstance(predicate, NearPoint) else _in_area(predicate.area, y, x)
         )
-        position = F.array(y, x)
-        close = [row[0] for row in rows.where(is_valid & is_close).select(position).distinct().collect()]
+        pair = F.array(y, x)
+        close = [row[0] for row in rows.where(is_valid & is_close).select(pair).distinct().collect()]
         if close:
             accepted = [one for one in close if is_inside(predicate, *one)]
-            contains = F.when(is_close, F.array_contains(_constant(accepted, 2), position)).otherwise(contains)
+            contains = F.when(is_close, F.array_contains(_constant(accepted, 2), pair)).otherwise(contains)
     return F.when(y.isNotNull() & x.isNotNull() & ~F.isnan(y) & ~F.isnan(x), is_valid & contains)
+
+
+def position(latitude: str, longitude: str) -> tuple[Column, Column]:
+    """Return two attributes as the columns `lat` and `lon`. Both are null if the reading has no position."""
+    y, x = number(F.lit(latitude)), number(F.lit(longitude))
+    return F.when(_is_position(y, x), y).alias("lat"), F.when(_is_position(y, x), x).alias("lon")
+
+
+def distance(
+    latitude: Column | float, longitude: Column | float, to_latitude: Column | float, to_longitude: Column | float
+) -> Column:
+    """Return the metres between two positions, like `distance` in a rule, or null if either pair is no position.
+
+    A pair of Python numbers is a fixed point, which may be 0, 0.
+    """
+    operands = latitude, longitude, to_latitude, to_longitude
+    y, x, to_y, to_x = (F.lit(one).cast("double") for one in operands)
+    is_from, is_to = (
+        (_is_position if any(isinstance(one, Column) for one in given) else _is_place)(*pair)
+        for given, pair in ((operands[:2], (y, x)), (operands[2:], (to_y, to_x)))
+    )
+    metres = 2 * EARTH_RADIUS_METRES * F.asin(F.sqrt(F.least(_haversine(y, x, to_y, to_x), F.lit(1.0))))
+    return F.when(is_from & is_to, metres)
+
+
+def _is_place(y: Column, x: Column) -> Column:
+    return y.between(-90, 90) & x.between(-180, 180)
+
+
+def _is_position(y: Column, x: Column) -> Column:
+    """The Spark version of `geo.is_position`."""
+    return _is_place(y, x) & ((y != 0) | (x != 0))
+
+
+def _haversine(y: Column, x: Column, to_y: Column, to_x: Column) -> Column:
+    turn = F.abs(x - to_x)
+    turn = F.when((F.abs(y) == 90) | (F.abs(to_y) == 90), 0.0).otherwise(F.least(turn, 360 - turn))
+    rise, run = F.sin((y - to_y) * _RADIANS / 2), F.sin(turn * _RADIANS / 2)
+    return rise * rise + F.cos(y * _RADIANS) * F.cos(to_y * _RADIANS) * run * run
 
 
 def _constant(doubles: object, depth: int) -> Column:
@@ -60,10 +99,7 @@ def _in_box(box: WithinBox, y: Column, x: Column) -> Column:
 
 def _in_circle(circle: NearPoint, y: Column, x: Column) -> tuple[Column, Column]:
     """Return whether a position seems to be inside, and whether it is too close to the boundary to be sure."""
-    dlon = F.abs(x - circle.centre_longitude)
-    dlon = F.when((F.abs(y) == 90) | F.lit(abs(circle.centre_latitude) == 90), 0.0).otherwise(F.least(dlon, 360 - dlon))
-    rise, run = F.sin((y - circle.centre_latitude) * _RADIANS / 2), F.sin(dlon * _RADIANS / 2)
-    haversine = rise * rise + F.cos(y * _RADIANS) * math.cos(math.radians(circle.centre_latitude)) * run * run
+    haversine = _haversine(y, x, F.lit(float(circle.centre_latitude)), F.lit(float(circle.centre_longitude)))
     limit = math.sin(min(circle.metres / (2 * EARTH_RADIUS_METRES), math.pi / 2)) ** 2
     return haversine <= limit, F.abs(haversine - limit) <= _CIRCLE_ERROR * limit + UNDERFLOW
 

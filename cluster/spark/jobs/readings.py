@@ -30,6 +30,7 @@ from cluster.readings.reading import MADRID_COLUMNS as MADRID_COLUMNS
 from cluster.readings.reading import ReadingColumns as ReadingColumns
 from cluster.spark.attributes import any_of, number, text
 from cluster.spark.filters import is_result
+from cluster.spark.places import position
 from cluster.wire.origin import ORIGIN_CLUSTER
 
 COLUMNS = ("slot", "offset", "time_published", "time_accepted", "numbers", "integers", "strings")
@@ -205,8 +206,7 @@ def _readings(log: DataFrame, columns: ReadingColumns, time: Column, more: dict[
         "slot",
         "offset",
         text(columns.station).alias("station"),
-        number(columns.latitude).alias("lat"),
-        number(columns.longitude).alias("lon"),
+        *position(columns.latitude, columns.longitude),
         time.alias("time"),
         *(column.alias(name) for name, column in more.items()),
         *("numbers", "integers"),

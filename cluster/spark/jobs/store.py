@@ -34,6 +34,7 @@ from cluster.spark.attributes import number, text
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import event_time, moment
 from cluster.spark.jobs.tables import Stream, Table
+from cluster.spark.places import position
 from cluster.spark.retention import corrected_retentions
 from cluster.spark.session import is_local
 from cluster.spark.storage import PART_NAME, SparkStorage
@@ -62,8 +63,7 @@ def rows_to_store(log: DataFrame, options: JobOptions) -> DataFrame:
         text(columns.station).alias("station"),
         F.col("strings")[columns.quantity].alias("quantity"),
         number(F.col("strings")[columns.quantity]).alias("value"),
-        number(columns.latitude).alias("lat"),
-        number(columns.longitude).alias("lon"),
+        *position(columns.latitude, columns.longitude),
         time.alias("time"),
         *COLUMNS,
     )

@@ -50,6 +50,7 @@ def test_options() -> None:
     [
         ("path", "", "load(path)"),
         ("filter", "no2 >", "option filter: expected a value, found the end at position 5"),
+        ("filter", "exists lat then when in_zone(lat, lon, @a.geojson) per van", "Spark runs no rules"),
         ("columns", "offset,,slot", "columns takes names"),
         ("columns", "offset,offset", "each once"),
         ("startingOffsets", "first", "startingOffsets takes earliest, latest or JSON"),
