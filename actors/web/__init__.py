@@ -10,6 +10,7 @@
     sockets, feed    connect portal/ to the browsers and to the cluster
     alarms           lists the times when stations crossed a limit
     conditions       lists the alarms of the cluster's conditions
+    zones            their zones, and who may see them
     push/            sends those alarms to visitors' phones
     coverage         lists the announced sources, and the gaps between them
     history/         each station's past readings, for charts

@@ -23,6 +23,7 @@ from actors.web.portal.viewers import Portal
 from actors.web.site import Site
 from actors.web.sockets import VisitorSockets
 from actors.web.users import POLL_S, Visitor
+from actors.web.zones import ConditionZones
 from cluster.errors import KittiwakeError
 from cluster.helpers.log_once import warn_once
 from cluster.helpers.quota import Quota
@@ -58,7 +59,8 @@ class MapView:
         self._history = history_of(site, visitor)
         self._sockets = VisitorSockets(site, visitor, portal, self._history, about)
         self._history.filled = self._sockets.feed.history_filled.set
-        self._conditions = ConditionAlarms(site, visitor, self._history.quantities)
+        self._zones: ConditionZones = ConditionZones(site) if first is None else first._zones
+        self._conditions = ConditionAlarms(site, visitor, self._history.quantities, self._zones)
         charts = ChartRoutes(self._history, self._waiting)
         self.routes: dict[str, Handler] = {
             **self.constant,
@@ -66,6 +68,7 @@ class MapView:
             "/live": self._sockets.serve,
             "/alarms": Alarms(portal, self._history, about, self._known_groups).serve,
             "/conditions": self._conditions.serve,
+            "/zones": self._conditions.serve_zones,
             "/coverage": Coverage(portal, settings.readings, self._sockets.feed.sources).serve,
             "/history": charts.as_json,
             "/history.csv": charts.as_csv,

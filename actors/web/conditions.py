@@ -24,9 +24,10 @@ from aiohttp import web
 from actors.sinks.alarms import condition_of
 from actors.web import users
 from actors.web.files import StaticBody
-from actors.web.portal.alarm_log import DISCARDS, PERIOD_S, ActiveAlarms, AlarmLog, AlarmResult, alarms_of
+from actors.web.portal.alarm_log import DISCARDS, PERIOD_S, ActiveAlarms, Alarm, AlarmLog, AlarmResult, alarms_of
 from actors.web.site import Site
 from actors.web.users import Visitor
+from actors.web.zones import ConditionZones, ZoneRule, place_of, values_beside, zone_of
 from cluster.client import Client, Notification, Subscription
 from cluster.conditions.alarms import ENDS, STARTS, alarm_effect, severity_rank, typed_key
 from cluster.config import WebSettings
@@ -34,6 +35,7 @@ from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.helpers.turns import in_turns
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
+from cluster.rules.expression import ZONE
 from cluster.wire.results import ANY_SEVERITY, NAME_ATTRIBUTE, SEVERITIES, SEVERITY_ATTRIBUTE
 
 log = logging.getLogger("kittiwake.web")
@@ -60,7 +62,8 @@ class ConditionAlarms:
     `quantities` are those of the map. The console passes None: it gets whole results of all conditions, and no past.
     """
 
-    def __init__(self, site: Site, visitor: Visitor, quantities: Container[str] | None) -> None:
+    def __init__(self, site: Site, visitor: Visitor, quantities: Container[str] | None, zones: ConditionZones) -> None:
+        self._zones = zones
         self._site = site
         self._visitor = visitor
         self._quantities = quantities
@@ -91,23 +94,54 @@ class ConditionAlarms:
     async def serve(self, request: web.Request) -> web.Response:
         if not (is_brief := "brief" in request.query):
             self._past_wanted.set()
-        await self.active()
+        _, zones = await asyncio.gather(self.active(), self._visible_zones())
         made_s, body = self._bodies.get(is_brief, (0, None))
         if body is None or time.monotonic() - made_s > FRESH_S:
-            body = StaticBody(self._brief() if is_brief else self._document(), "application/json")
+            body = StaticBody(self._brief(zones) if is_brief else self._document(), "application/json")
             self._bodies[is_brief] = time.monotonic(), body
         return body.response(request, "no-store")
 
-    def _brief(self) -> bytes:
+    async def serve_zones(self, request: web.Request) -> web.Response:
+        """Handle `GET /zones?condition=NAME`."""
+        if (rule := (await self._visible_zones()).get(request.query.get("condition", ""))) is None:
+            return web.json_response({"error": "the page shows no zones of this condition"}, status=404)
+        try:
+            return (await self._zones.outlines(rule)).body.response(request, "private, no-cache")
+        except KittiwakeError:
+            return web.json_response({"error": "the zones are not known at the moment"}, status=503)
+
+    async def _visible_zones(self) -> dict[str, ZoneRule]:
+        settings, visitor = self._site.config.web, self._visitor
+        if not (self._site.local and (visitor.is_logged_in or settings.zones)):
+            return {}
+        await self._zones.refresh()
+        visible = self._zones.visible(await visitor.permission(users.POLL_S), is_logged_in=visitor.is_logged_in)
+        return {
+            name: one for name, one in visible.items() if settings.conditions is None or name in settings.conditions
+        }
+
+    def _located(self, alarm: Alarm, result: AlarmResult) -> Alarm:
+        if (
+            alarm.kind == "when"
+            and result.payload
+            and shows_places(self._site.config.web, self._visitor.is_logged_in, alarm.condition)
+        ):
+            rule, attributes = self._zones.rules.get(alarm.condition), result.attributes()
+            alarm.place = attributes.get(ZONE) or place_of(attributes, rule)
+            alarm.values = {name: alarm.values[name] for name in values_beside(alarm.place, rule, alarm.values)}
+        return alarm
+
+    def _brief(self, zones: dict[str, ZoneRule]) -> bytes:
         ranked = [(severity_rank(one.severity), one.station or "") for one in self._active.starts.values()]
         worst = {station: SEVERITIES[rank] for rank, station in sorted(ranked) if station}
         counts = {"active_count": len(ranked), "severities": Counter(SEVERITIES[rank] for rank, _ in ranked)}
-        return msgspec.json.encode({"state": self._state, **counts, "stations": list(worst.items())})
+        drawn = {"zones": [(name, one.digest) for name, one in zones.items()]} if zones else {}
+        return msgspec.json.encode({"state": self._state, **counts, "stations": list(worst.items()), **drawn})
 
     def _document(self) -> bytes:
         starts = self._active.starts.values()
         listed = heapq.nlargest(ACTIVE_MAX, starts, key=lambda one: (severity_rank(one.severity), one.since_s))
-        active, ended = alarms_of(listed), self._log.ended(self._active, time.time())
+        active, ended = alarms_of(listed, self._located), self._log.ended(self._active, time.time(), self._located)
         document = {
             "state": self._state,
             "past": "partial" if self._log.overflowed else self._past,
@@ -234,7 +268,10 @@ class ConditionAlarms:
         result = None if one.what in DISCARDS else result_of(one)
         if result is None or self._quantities is None:
             return result
-        return for_map(result, one, self._columns, self._quantities)
+        pair = self._columns.latitude, self._columns.longitude
+        place = {name: value for name in pair if isinstance(value := one.attributes.get(name), int | float)}
+        payload = msgspec.msgpack.encode(place | {ZONE: zone_of(result.attributes())})
+        return for_map(result, one, self._columns, self._quantities)._replace(payload=payload)
 
 
 def for_map(result: AlarmResult, one: Notification, columns: ReadingColumns, quantities: Container[str]) -> AlarmResult:
@@ -249,6 +286,11 @@ def for_map(result: AlarmResult, one: Notification, columns: ReadingColumns, qua
 def shows_keys(settings: WebSettings, is_logged_in: bool) -> bool:
     """Return whether a visitor sees the keys of alarms, which can name a customer or a patient."""
     return is_logged_in or settings.conditions is not None
+
+
+def shows_places(settings: WebSettings, is_logged_in: bool, condition: str) -> bool:
+    """Return whether a visitor learns the zone or the position of a condition's alarms."""
+    return is_logged_in or condition in settings.zones
 
 
 def results_filter(names: list[str] | None = None) -> str:

@@ -91,6 +91,8 @@ class WebSettings(Settings, frozen=True):
     tiles: A URL template for map tiles, such as `https://tiles.example/{z}/{x}/{y}.png`.
     credit: An attribution line below the map, for the sources of data and tiles.
     conditions: The conditions whose alarms the map lists. null lists all that the visitor may receive.
+    zones: The conditions whose zones are shown to all who may receive their results, also without a login. By default,
+    only a condition's owner and logged-in users who may receive everything see its zones.
     history: For how many days charts keep individual readings. Hourly means do not expire.
     grafana: A Grafana URL that the console links to.
     viewers: Maximum open pages. Further ones are refused. Users who have few pages share a reserve of another quarter.
@@ -123,6 +125,7 @@ class WebSettings(Settings, frozen=True):
     api: bool = False
     login: Literal["none", "optional", "required"] = "optional"
     conditions: Annotated[list[Annotated[str, Meta(min_length=1, max_length=100)]], Meta(max_length=500)] | None = None
+    zones: Annotated[list[Annotated[str, Meta(min_length=1, max_length=100)]], Meta(max_length=500)] = []
     noun: dict[Literal["en", "es"], Annotated[list[_Word], Meta(min_length=2, max_length=2)]] = {}
     push: WebPush | None = None
 

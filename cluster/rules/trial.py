@@ -58,10 +58,10 @@ class Trial:
         self._now_us = max(self._now_us, time_us)
         return self.running_rule.advance(self._now_us) if self.running_rule.due_us <= self._now_us else []
 
-    def take(self, attributes: dict[str, Any]) -> list[RuleResult]:
+    def take(self, attributes: dict[str, Any], publisher: str = PUBLISHER) -> list[RuleResult]:
         """Give the rule a reading that matches the filter. Raises RefusedError like `RunningRule.take`."""
         self._sequence += 1
-        arrival = RuleInput(PUBLISHER, 1, self._sequence, self._now_us, _encode(attributes))
+        arrival = RuleInput(publisher, 1, self._sequence, self._now_us, _encode(attributes))
         results = self.running_rule.take(arrival, attributes, self._now_us)
         key = self.running_rule.last_key
         was_skipped = self.running_rule.skips.latest is not None

@@ -20,6 +20,7 @@ from yarl import URL
 
 from actors.commands import sink as sink_commands
 from actors.sinks.consumer import UndeliverableError
+from actors.web import zones
 from actors.web.child import web_child
 from actors.web.console.alarms.records import RecordStore
 from actors.web.listening import check_files
@@ -659,3 +660,15 @@ async def test_one_alarm_reaches_ten_thousand_phones_while_the_map_answers(tmp_p
             await asyncio.sleep(0.02)
         print(f"all phones: {time.monotonic() - begun_s:.1f} s; slowest answer of the map: {1000 * slowest_s:.0f} ms")
         assert len({one.target for one in service.requests}) == 10_000
+
+
+@full
+async def test_a_zone_alarm_names_its_place_but_not_to_the_public(tmp_path, monkeypatch):
+    monkeypatch.setattr(zones, "FRESH_S", 0)
+    async with pushing(tmp_path) as (fleet, service):
+        await fleet.boss.define("away", "exists lat then when not near(lat, lon, 48, 11, 300) per customer, truck")
+        await add(fleet, service, "acme", "acme")
+        await add(fleet, service, "public")
+        await fleet.boss.publish_many([truck("acme-1", 5), truck("city-1", 5)])
+        await screens_become(service, acme=["away: acme-1"], public=["away: city-1"])
+        assert [service.messages[name][0]["body"] for name in ("acme", "public")] == ["48.01000, 11.97000", "temp 5"]

@@ -7,7 +7,7 @@ been removed or restarted since.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -44,7 +44,7 @@ class AlarmResult(NamedTuple):
     station: str | None = None
     values: tuple[tuple[str, float], ...] = ()
     payload: bytes = b""
-    """The encoded attributes, including the hidden ones. The map has `station` and `values` instead."""
+    """The encoded attributes, including the hidden ones. The map keeps only those that can name a place."""
     typed_key: str = ""
     """`AlarmId.key`, or "" in the records of releases up to 0.19."""
     severity: str = ""
@@ -98,6 +98,12 @@ class Alarm(msgspec.Struct):
     values: dict[str, float]
     """The values of the reading that raised the alarm."""
     severity: str = "warning"
+    place: str | None = None
+    """For a zone alarm, the name of the zone, or else the position."""
+
+
+Locator = Callable[[Alarm, AlarmResult], Alarm]
+"""Adds the place of a result to its alarm."""
 
 
 class ActiveAlarms:
@@ -126,7 +132,7 @@ class AlarmLog:
             del self._results[next(iter(self._results))]
             self.overflowed = True
 
-    def ended(self, active: ActiveAlarms, now_s: float) -> list[Alarm]:
+    def ended(self, active: ActiveAlarms, now_s: float, located: Locator = lambda alarm, _: alarm) -> list[Alarm]:
         """Return the alarms that are no longer active and have a result in the last PERIOD_S, newest first."""
         started: dict[AlarmId, AlarmResult] = {}
         pairs: list[tuple[AlarmResult | None, AlarmResult]] = []  # (start, end), or the start twice if no end is known
@@ -141,12 +147,13 @@ class AlarmLog:
         current = {start.identity for start in active.starts.values()}
         pairs += [(start, start) for start in started.values() if start.identity not in current]
         pairs.sort(key=lambda pair: -pair[1].at_s)
-        return [_alarm(start, last) for start, last in pairs if now_s - last.accepted_s <= PERIOD_S]
+        recent = (pair for pair in pairs if now_s - pair[1].accepted_s <= PERIOD_S)
+        return [located(_alarm(start, last), start or last) for start, last in recent]
 
 
-def alarms_of(starts: Iterable[AlarmResult]) -> list[Alarm]:
+def alarms_of(starts: Iterable[AlarmResult], located: Locator) -> list[Alarm]:
     """Return the alarms that began with these results and have no known end, newest first."""
-    return [_alarm(start, start) for start in sorted(starts, key=lambda one: -one.since_s)]
+    return [located(_alarm(start, start), start) for start in sorted(starts, key=lambda one: -one.since_s)]
 
 
 def _alarm(start: AlarmResult | None, last: AlarmResult) -> Alarm:

@@ -6,20 +6,21 @@ import time
 from collections.abc import Callable
 from functools import cache
 from itertools import accumulate
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from actors.web.about import About
-from actors.web.conditions import for_map, result_of, shows_keys
+from actors.web.conditions import for_map, result_of, shows_keys, shows_places
 from actors.web.files import FOLDER
 from actors.web.portal.alarm_log import AlarmResult
 from actors.web.push.records import Owner, Phone, PushedAlarm
 from actors.web.users import MAP_CLIENT
+from actors.web.zones import ConditionZones, place_of, values_beside
 from cluster.client import Notification
 from cluster.conditions.alarms import KEY_CHARACTERS
 from cluster.config import WebSettings
-from cluster.language.geo import metres_between
+from cluster.language.geo import is_position, metres_between
 from cluster.messages import HTTP_LISTENER
 from cluster.readings.reading import ReadingColumns
 from cluster.users.gate import Gate, LoggedIn, LoginRefused
@@ -33,7 +34,8 @@ TAGS_MAX: Final = 100
 
 
 class Audience:
-    def __init__(self, settings: WebSettings, about: About, gate: Gate) -> None:
+    def __init__(self, settings: WebSettings, about: About, gate: Gate, zones: ConditionZones) -> None:
+        self.zones = zones
         self._settings = settings
         self._gate = gate
         self._quantities = about.quantities
@@ -78,9 +80,7 @@ class Audience:
         may_see = cache(lambda owner: self.may_see(owner, start._replace(payload=notification._payload)))
         lat, lon = (notification.attributes.get(name) for name in (self._columns.latitude, self._columns.longitude))
         # Only a station's position is on the map. A few circles would reveal any other, so it must not count.
-        position = None
-        if start.station and isinstance(lat, int | float) and isinstance(lon, int | float):
-            position = (lat, lon) if abs(lat) <= 90 and abs(lon) <= 360 else None
+        position: Any = (lat, lon) if start.station and is_position(lat, lon) else None
 
         def selects(phone: Phone) -> bool:
             station, circle = phone.choice.station, phone.choice.circle
@@ -114,7 +114,12 @@ class Audience:
                 "active": active[: max(0, TAGS_MAX - len(ended))],  # the phone must not go on showing these as ended
             }
         start, ended_s = alarms[0].start, alarms[0].ended_s
-        body = " · ".join(f"{words.get(f'quantity.{name}', name)} {value:g}" for name, value in start.values)
+        rule = self.zones.rules.get(start.condition)
+        is_shown = shows_places(self._settings, bool(phone.owner.user), start.condition)
+        place = place_of(start.attributes(), rule) if is_shown and start.what == "entered" else None
+        values = dict(start.values)
+        names = values_beside(place, rule, values)
+        body = " · ".join(f"{words.get(f'quantity.{name}', name)} {values[name]:g}" for name in names)
         if alarms[0].is_regraded:
             body = words["push.regraded"]
         elif ended_s or start.what == "silent":
@@ -122,7 +127,7 @@ class Audience:
         return {
             "tag": alarms[0].tag,
             "title": self._title(phone, start),
-            "body": body[:TEXT_CHARACTERS],
+            "body": " · ".join(filter(None, (place, body)))[:TEXT_CHARACTERS],
             "station": start.station,
             "time": ended_s or start.at_s,
             "ended": bool(ended_s),

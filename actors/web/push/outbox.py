@@ -333,6 +333,7 @@ class PushOutbox(Destination):
     async def _drain(self, recipient: _Recipient) -> None:
         policy, host = FailurePolicy(1, RETRY_S, random.random, GIVE_UP_S), recipient.host
         while recipient.waiting or self.audience.is_revoked(recipient.phone.owner):
+            await self.audience.zones.refresh()
             async with host.retries if recipient.retrying_since_s else host.first_attempts:
                 await self._turn.wait()
                 while (pause_s := host.resumes_s - time.monotonic()) > 0:

@@ -31,6 +31,7 @@ from actors.web.push.protocol import PushSender
 from actors.web.push.records import PushRecords
 from actors.web.site import Site
 from actors.web.users import KnownUsers
+from actors.web.zones import ConditionZones
 from cluster.client import Client
 from cluster.config.sinks import SESSION_VARIABLE, Sink
 from cluster.config.web import WebPush
@@ -120,7 +121,8 @@ class PushRunner:
         source.expect_missing_ends()
         try:
             async with asyncio.TaskGroup() as tasks:
-                outbox = PushOutbox(records, Audience(config.web, self._about, gate), sender, self._progress, tasks)
+                audience = Audience(config.web, self._about, gate, ConditionZones(self._site))
+                outbox = PushOutbox(records, audience, sender, self._progress, tasks)
                 muting = MutingDestination(PUSH_CLIENT_ID, outbox, source, self._record_failure, ignores_mutes=False)
                 await muting.load()
                 await outbox.load()

@@ -59,13 +59,13 @@ async def test_a_trial_that_reaches_a_limit_covers_the_newest_data(tmp_path, mon
         await client.publish_many({"k": k, "x": 9} for k in range(20))
         old_s = time.time()
         await asyncio.sleep(4.1)
-        whole = trial.Trial(definition, 86_400)
+        whole = trial.Trial(definition, 86_400, broker.config.folding)
         found = await whole.run(connect(broker.url))
         assert (found["complete"], found["alarms"], whole.progress()) == (True, 20, {"share": 1})
         assert found["until_s"] - 86_400 < found["covered"]["from_s"] <= old_s
 
         monkeypatch.setattr(trial, "ALARMS_MAX", 10)
         await client.publish({"k": "new", "x": 9})
-        found = await trial.Trial(definition, 86_400).run(connect(broker.url))
+        found = await trial.Trial(definition, 86_400, broker.config.folding).run(connect(broker.url))
         assert (found["complete"], [row["key"] for row in found["rows"]]) == (False, ["new"])
         assert old_s < found["covered"]["from_s"] < found["covered"]["to_s"] == found["until_s"]

@@ -11,22 +11,25 @@ from typing import Annotated, Final
 import msgspec
 import yaml
 
-from actors.web.console.access import Caller, Unavailable
+from actors.web.console.access import Caller, Forbidden, Unavailable
 from actors.web.console.alarms.changes import Changes, answer_in_time
 from actors.web.console.alarms.muting import MuteRights
 from actors.web.console.alarms.trial import Trial
 from actors.web.console.requests import Body, Name, Route
 from actors.web.console.watch import ClusterWatch
 from actors.web.site import Site
+from actors.web.zones import ConditionZones
 from cluster.admin import Admin
 from cluster.client import Client
 from cluster.conditions.definition import read_definition
 from cluster.conditions.placement import check_place
 from cluster.conditions.recipients import sinks_of
 from cluster.errors import KittiwakeError, RefusedError
+from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import Definition
 from cluster.messages.documents import Document
 from cluster.rules.hints import subscription_hints
+from cluster.rules.parser import parse_rule
 from cluster.users.names import INTERNAL_USER, owner_of, prefix_of
 
 CONDITIONS_FRESH_S = 5.0
@@ -68,7 +71,9 @@ class ConditionEditor:
         watch: ClusterWatch,
         changes: Changes,
         definitions: Callable[[], Awaitable[dict[str, Definition]]],
+        zones: ConditionZones,
     ) -> None:
+        self._zones = zones
         self._config = site.config
         self._watch = watch
         self._changes = changes
@@ -78,6 +83,7 @@ class ConditionEditor:
         self._hinting = asyncio.Lock()
         self.routes = {
             "conditions": Route(self._conditions, for_all=True),
+            "condition-zones": Route(self._outlines, _Named, for_all=True),
             "condition-check": Route(self._check, _Draft, for_all=True),
             "condition-trial": Route(self._try, _Tried, for_all=True),
             "condition-trial-progress": Route(self._progress, for_all=True),
@@ -90,11 +96,19 @@ class ConditionEditor:
         found = await self._watch.answers.get(key, lambda: self._list_conditions(caller), CONDITIONS_FRESH_S)
         mutable = MuteRights(permission).targets((await self._definitions()).values(), {})
         rows = [{name: one[name] for name in LISTED} for one in found if one["kind"] != "shared"]
+        await self._zones.refresh()
         return {
+            "zones": [(name, one.digest) for name, one in self._zones.visible(permission, is_logged_in=True).items()],
             "conditions": [one | {"may_mute": one["name"] in mutable} for one in rows],
             "prefix": f"{prefix_of(permission.user)}/" if permission.defines == "own" else "",
             "per": ", ".join(self._config.device_keys),
         }
+
+    async def _outlines(self, caller: Caller, body: _Named) -> Document:
+        await self._zones.refresh()
+        if (rule := self._zones.visible(caller.permission, is_logged_in=True).get(body.name)) is None:
+            raise Forbidden("this user sees no zones of this condition")
+        return {"zones": msgspec.Raw((await self._zones.outlines(rule)).json)}
 
     async def _list_conditions(self, caller: Caller) -> list[Document]:
         async with answer_in_time():
@@ -113,7 +127,9 @@ class ConditionEditor:
         optional = {"of": list(definition.of), "severity": definition.severity}
         options = {name: value for name, value in optional.items() if value}
         options |= {"place": definition.place} if definition.is_placed else {}
-        entry = options | {"filter": definition.text} if options else definition.text
+        file = _zone_file(definition)
+        written = definition.text.replace(f'"{file}"', "@FILE") if file else definition.text
+        entry = options | {"filter": written} if options else written
         section = {"conditions": {definition.name: entry}}
         text = yaml.safe_dump(section, allow_unicode=True, sort_keys=False, width=math.inf)
         async with self._hinting:  # the hints of a large rule take over 100 ms, too long for the event loop
@@ -141,7 +157,8 @@ class ConditionEditor:
     async def _try(self, caller: Caller, draft: _Tried) -> Document:
         permission = caller.permission
         permission.check_past(0)
-        trial = Trial(self._definition(draft), min(draft.period_s, permission.past_us / 1e6))
+        definition = await self._with_zones(caller, self._definition(draft))
+        trial = Trial(definition, min(draft.period_s, permission.past_us / 1e6), self._config.folding)
         has_own_trial = not caller.is_operator and permission.user in self._trial_users.values()
         if has_own_trial or len(self._trial_users) >= TRIALS_MAX + caller.is_operator:
             raise Unavailable("other trials are running; try again in a few seconds")
@@ -150,6 +167,16 @@ class ConditionEditor:
             return await trial.run(caller.connect())
         finally:
             del self._trial_users[trial]
+
+    async def _with_zones(self, caller: Caller, draft: Definition) -> Definition:
+        """Give a draft the zones whose digest it has, from a condition whose zones the caller may see."""
+        if draft.zones or not (file := _zone_file(draft)):
+            return draft
+        await self._zones.refresh()
+        for rule in self._zones.visible(caller.permission, is_logged_in=True).values():
+            if rule.file == file:
+                return msgspec.structs.replace(draft, zones=(await self._zones.file_of(rule)).packed)
+        raise Forbidden("no condition of yours has these zones; define one with `kittiwake condition define`")
 
     async def _progress(self, caller: Caller, _: Body) -> Document:
         own = [trial for trial, user in self._trial_users.items() if user == caller.permission.user]
@@ -176,3 +203,9 @@ class ConditionEditor:
 
     def _definer(self, caller: Caller) -> contextlib.AbstractAsyncContextManager[Admin | Client]:
         return contextlib.nullcontext(self._watch.admin()) if caller.session is None else caller.connect()
+
+
+def _zone_file(definition: Definition) -> str:
+    """Return the digest in a condition's `in_zone`, or ""."""
+    test = parse_rule(definition.rule, WIDEST_LIMITS).zone_test
+    return test.digest if test else ""

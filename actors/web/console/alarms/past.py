@@ -38,7 +38,8 @@ async def csv_of(rows: Iterable[Document], zone: tzinfo) -> str:
     """Return the screen's rows of past alarms as CSV."""
     lines = [csv_line(*NAMES, "since", "ended", "values", "remark", "acknowledged_by", "acknowledged_at", "note")]
     async for row in in_turns(rows):
-        ack, values = row["acknowledged"] or {}, " ".join(f"{name}={value}" for name, value in row["values"])
+        ack, pairs = row["acknowledged"] or {}, [*([("place", row["place"])] if row["place"] else []), *row["values"]]
+        values = " ".join(f"{name}={value}" for name, value in pairs)
         since, ended, at = (time_cell(one, zone) for one in (row["since_s"], row["ended_s"], ack.get("at_s")))
         cells = *map(row.get, NAMES), since, ended, values, row["note"], ack.get("by"), at, ack.get("note")
         lines.append(csv_line(*cells))

@@ -36,11 +36,13 @@ from actors.web.console.sharing import UserViews
 from actors.web.console.watch import ClusterWatch
 from actors.web.portal.alarm_log import AlarmResult
 from actors.web.site import Site
+from actors.web.zones import ConditionZones, place_of, values_beside
 from cluster.conditions.alarms import severity_rank
 from cluster.conditions.definition import per_attributes, scope_of
 from cluster.conditions.mutes import Mute, MuteLogin, MuteState, has_values
 from cluster.errors import FilterError, KittiwakeError, RefusedError, RejectedError
 from cluster.helpers.turns import in_turns
+from cluster.language.geo import is_position
 from cluster.messages import Definition
 from cluster.messages.documents import Document
 from cluster.readings.reading import ReadingColumns
@@ -112,9 +114,12 @@ class AlarmsScreen:
         self._rows_max = shown
         self._config = site.config
         self._watch = watch
-        self._views = UserViews(lambda one: ConditionAlarms(replace(site, connect=one.connect), one.visitor, None))
+        zones = self._zones = ConditionZones(site)
+        self._views = UserViews(
+            lambda one: ConditionAlarms(replace(site, connect=one.connect), one.visitor, None, zones)
+        )
         self._devices = devices
-        self._not_measured = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings)).not_measured
+        self._columns = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings))
         store = RecordStore(site.config, site.writing_records)
         self._acknowledgements = Acknowledgements(store, watch.answers)
         self._history = history.AlarmHistory(site.config, watch, store)
@@ -128,7 +133,7 @@ class AlarmsScreen:
             "alarm-mute": Route(self._mute, _Muted, for_all=True, changes=True),
             "alarm-unmute": Route(self._unmute, _Unmuted, for_all=True, changes=True),
             "alarm-acknowledge": Route(self._acknowledge, _Acknowledged, for_all=True, changes=True),
-            **ConditionEditor(site, watch, self._changes, self._definitions).routes,
+            **ConditionEditor(site, watch, self._changes, self._definitions, zones).routes,
         }
 
     async def run(self, *, records: bool = True) -> None:
@@ -202,6 +207,8 @@ class AlarmsScreen:
         if body.device:
             mutes = [one for one in mutes if known_device and has_values(last_values, one.device)]
         readable = (one for one in definitions.values() if known_device and rule_text(one, permission))
+        pair = [last_values.get(name) for name in (self._columns.latitude, self._columns.longitude)]
+        position, zones = pair if is_position(*pair) else None, self._zones.visible(permission, is_logged_in=True)
         return {
             "active": active,
             "unacknowledged": unacknowledged,
@@ -212,6 +219,8 @@ class AlarmsScreen:
             "may_acknowledge": permission.acknowledges,
             "may_mute": device is not None and bool(rights.targets(definitions.values(), device)),
             "mutes": [_shown_mute(one) for one in mutes if _is_own(one, caller)],
+            "zones": [(name, one.digest) for name, one in zones.items()] if position else [],
+            "position": position,
             "thresholds": [each for one in readable for each in thresholds_of(one, last_values)],
         }
 
@@ -286,11 +295,15 @@ class AlarmsScreen:
     ) -> list[Document]:
         results, scope, rows = [one.attributes() for one in starts], scope_of(caller.permission.receives), []
         keys = list(map(self._device_key, results))
+        await self._zones.refresh()
         devices = await self._devices.devices_of(caller, keys) if self._devices else [None for _ in keys]
         async for start, attributes, key, device in in_turns(zip(starts, results, keys, devices, strict=True)):
             condition, severity = definitions.get(start.condition), _severity(start, definitions if are_active else {})
             ack = visible(records, start, scope, severity if are_active else SEVERITIES[0])
-            omitted, shows_values = (*self._not_measured, *key), start.what == "entered"
+            omitted, shows_values = (*self._columns.not_measured, *key), start.what == "entered"
+            zone_rule, names = self._zones.rules.get(start.condition), {*attributes, *(device.values if device else ())}
+            place = place_of(attributes, zone_rule) if start.kind == "when" else None
+            omitted += tuple(names.difference(values_beside(place, zone_rule, names)))
             row: Document = {
                 "id": start.id,
                 "activation": start.activation,
@@ -299,6 +312,7 @@ class AlarmsScreen:
                 "rule": rule_text(condition, caller.permission),
                 "key": start.key[:KEY_CHARACTERS],
                 "device": device and device.name,
+                "place": place,
                 "per": device_in(attributes),
                 "kind": start.kind,
                 "silent": start.kind == "silent",

@@ -3,6 +3,8 @@
 A trial is a subscription with `since`, so the cluster's own rule engine runs it, under the permission of the client.
 A rule cannot run backwards. To prefer the newest data, a trial therefore runs it on ever longer periods that end now,
 and reports the longest one that it could finish.
+
+A subscription cannot use `in_zone`. Such a trial subscribes to the readings, and runs the same engine in this process.
 """
 
 from __future__ import annotations
@@ -10,23 +12,28 @@ from __future__ import annotations
 import asyncio
 import heapq
 import time
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
-from cluster.client import Client, Notification, Subscription
+from cluster.client import Client, Subscription
 from cluster.conditions.alarms import STARTS, alarm_effect
 from cluster.conditions.definition import subscription_text
+from cluster.config import FoldingSettings
 from cluster.errors import FilterError, RefusedError
 from cluster.helpers.turns import in_turns
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.printer import name_text
 from cluster.messages import Definition
 from cluster.messages.documents import Document
-from cluster.rules.keys import AttributeKey
+from cluster.rules.durations import SECOND
+from cluster.rules.keys import AttributeKey, key_values
+from cluster.rules.rows import RuleBudget, RuleLimits, RuleResult
 from cluster.rules.skips import REASONS
 from cluster.rules.subscription import read_subscription
+from cluster.rules.trial import Trial as LocalRun
 
 WORK_S = 15.0
 ALARMS_MAX = 10_000
@@ -39,11 +46,12 @@ KEY_CHARACTERS: Final = 200
 
 
 class Trial:
-    def __init__(self, definition: Definition, period_s: float) -> None:
+    def __init__(self, definition: Definition, period_s: float, settings: FoldingSettings) -> None:
         self._text = subscription_text(replace(definition, past=""))
         filter, rule = read_subscription(self._text, WIDEST_LIMITS)
         if rule is None or rule.rule not in STARTS.values():
             raise FilterError("only rules with `when` or `silent` raise alarms, so there is nothing to draw")
+        self._filter, self._rule, self._zones, self._settings = filter, rule, definition.zones, settings
         # The broker reports skipped readings only periodically, which a short trial does not wait for.
         needed = [part.name for part in (rule.per.parts if rule.per else ()) if isinstance(part, AttributeKey)]
         self._needed_names = [name_text(name) for name in (*needed, rule.at) if name is not None]
@@ -82,6 +90,7 @@ class Trial:
             "complete": not limit,
             "alarms": run.alarms,
             "keys": len(run.spans),
+            "devices": len({key[:-1] if self._zones and isinstance(key, tuple) else key for key in run.spans}),
             "rows": [{"key": _key_text(key), "spans": spans} for key, spans in busiest],
             "notes": [*self._notes.values(), *run.notes.values()],
         }
@@ -94,7 +103,7 @@ class Trial:
             run, began_s = _Run(self._period_s if period_s >= stored_s else period_s), time.monotonic()
             if not self._best_run.is_complete:
                 self._best_run = run
-            await self._collect_alarms(client, run)
+            await (self._compute_alarms if self._zones else self._collect_alarms)(client, run)
             if not run.is_complete:
                 return f"{ALARMS_MAX:,} alarms"
             self._best_run, now_s = run, time.monotonic()
@@ -133,11 +142,33 @@ class Trial:
                 async for one in in_turns(notifications):
                     if run.alarms >= ALARMS_MAX and alarm_effect(one.what).step == "start":
                         return
-                    run.add(one)
+                    run.add(one.what, one.per, one.at, one.attributes)
                     run.reached_s = min(max(run.reached_s, one.time), run.until_s)
-            for reason in results.skipped:
-                run.notes[reason] = f"The rule skipped readings: {REASONS.get(reason, reason)}."
-        run.is_complete, run.reached_s = True, run.until_s
+            run.complete(results.skipped)
+
+    async def _compute_alarms(self, client: Client, run: _Run) -> None:
+        """Run the rule on the stored readings, up to ALARMS_MAX alarms."""
+        settings, has_own_times = self._settings, self._rule.at is not None
+        limits = RuleLimits(settings.keys, settings.parts, settings.forget_s * SECOND)
+        since_us = round((run.until_s if has_own_times else run.reached_s) * SECOND)
+        budget = RuleBudget(settings.client_keys, settings.client_bytes)
+        engine = LocalRun(self._rule, since_us, limits, budget, {}, self._zones)
+
+        def add(results: list[RuleResult]) -> None:
+            for one in results:
+                run.add(one.what, one.key and tuple(key_values(one.key)), one.at_us / SECOND, one.values or {})
+
+        async with await self._subscribe(client, self._filter, run.period_s) as readings:
+            while notifications := await readings.take():
+                async for one in in_turns(notifications):
+                    if run.alarms >= ALARMS_MAX:
+                        return
+                    add([] if has_own_times else engine.wait_until(round(one.time * SECOND)))
+                    add(engine.take(one.attributes, one.publisher))
+                    run.reached_s = min(max(run.reached_s, one.time), run.until_s)
+        add([] if has_own_times else engine.wait_until(round(run.until_s * SECOND)))
+        add(engine.finish())
+        run.complete(reason for reason, *_ in engine.running_rule.skips.take())
 
     async def _subscribe(self, client: Client, text: str, period_s: float) -> Subscription:
         try:
@@ -162,19 +193,22 @@ class _Run:
         self._open: dict[tuple[object, str], list[float | None]] = {}
         self.alarms = 0
 
-    def add(self, result: Notification) -> None:
-        what, key = result.what, result.per
+    def complete(self, skipped: Iterable[str]) -> None:
+        self.notes |= {reason: f"The rule skipped readings: {REASONS.get(reason, reason)}." for reason in skipped}
+        self.is_complete, self.reached_s = True, self.until_s
+
+    def add(self, what: str, key: object, at_s: float, attributes: Mapping[str, object]) -> None:
         step, kind, _ = alarm_effect(what)
         if step == "start":
-            span = self._open[key, kind] = [result.at, None]
+            span = self._open[key, kind] = [at_s, None]
             self.spans.setdefault(key, []).append(span)
             self.alarms += 1
         elif step == "end" and (key, kind) in self._open:
-            self._open.pop((key, kind))[1] = result.at
+            self._open.pop((key, kind))[1] = at_s
         elif what == "restarted":  # after a lost connection, the rule runs on the whole period again
             self.spans, self._open, self.alarms = {}, {}, 0
         elif what in ("full", "ended"):
-            self.notes["limit"] = f"Alarms may be missing: {result.attributes.get('reason', 'the rule has ended')}."
+            self.notes["limit"] = f"Alarms may be missing: {attributes.get('reason', 'the rule has ended')}."
 
 
 def _key_text(key: object) -> str:

@@ -13,6 +13,7 @@ import { durationText, exact, nameOf, say, timeText } from "./words.js";
  * @property {string} severity
  * @property {string | null} station
  * @property {string | null} key
+ * @property {string | null} place
  * @property {number | null} since
  * @property {number | null} raised
  * @property {number | null} until
@@ -54,7 +55,7 @@ export function conditionAlarms(crossings, choose, redraw) {
  * @param {Choose} choose
  */
 function alarmLine(alarm, active, choose) {
-  const { condition, severity, station, key, raised, values } = alarm;
+  const { condition, severity, station, key, raised, values, place } = alarm;
   const details = [
     say(`severity.${severity}`),
     raised !== null && say("conditions.raised", { time: timeText(raised, "short") }),
@@ -65,6 +66,7 @@ function alarmLine(alarm, active, choose) {
       ${station === null ? html`<bdi class="cut">${key}</bdi>` : html`<button @click=${() => choose({ station })}><bdi class="cut">${station}</bdi></button>`}
       <bdi class="condition cut ${(active && { critical: "bad", warning: "warn" }[severity]) || "muted"}">${active ? flag(severity) : ""}${condition}</bdi>
     </p>
+    ${place ? html`<p><bdi class="cut where">${place}</bdi></p>` : ""}
     <p class="period">${periodText(alarm, active)}</p>
     <p class="muted">${details.filter(Boolean).join(" · ")}</p>
   </li>`;

@@ -9,7 +9,7 @@ import { stationList, worstStations } from "./list.js";
 import { Live } from "./live.js";
 import { asksForLogin } from "./login.js";
 import { CityMap } from "./map.js";
-import { alarmCounts, followAlarms } from "./severity.js";
+import { alarmCounts, followAlarms, listedZones } from "./severity.js";
 import { legend, sentence, summary } from "./summary.js";
 import { isAir, loadWords, nameOf, say } from "./words.js";
 /** @import { About, Choose, Limit, Picture, Quantity, Scene } from "./types" */
@@ -150,6 +150,7 @@ function draw() {
   const layer = choices.sources ? screens.coverage : undefined;
   const coverage = layer && picture ? layer.followCoverage(picture.question, draw) : null;
   map.drawCoverage(coverage);
+  if (listedZones() || screens.zones) lazy("zones")?.draw(map.leaflet, listedZones() ?? [], draw);
   const credits = [map.markers.crowded && say("map.crowded"), about.credit, map.outline.credit, map.showsCountries && say("map.world")];
   const credit = credits.filter(Boolean).join(" · ");
   render(

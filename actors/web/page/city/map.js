@@ -89,6 +89,10 @@ export class CityMap {
     this.#loadOutline([]);
   }
 
+  get leaflet() {
+    return this.#map;
+  }
+
   /** @returns {Area} The visible area, rounded to about ten metres. */
   get area() {
     const view = this.#map.getBounds();

@@ -14,6 +14,9 @@ export function followAlarms(redraw) {
   stations = new Map(brief.document?.stations);
 }
 
+/** @returns {[condition: string, digest: string][] | undefined} the conditions whose zones the visitor may see */
+export const listedZones = () => brief.document?.zones;
+
 /** Return the highest severity among these stations' alarms, or "". @param {{name: string}[]} some */
 export const severityOf = (some) => SEVERITIES.find((one) => some.some(({ name }) => stations.get(name) === one)) ?? "";
 

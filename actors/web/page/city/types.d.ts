@@ -107,6 +107,7 @@ export interface Modules {
   push: typeof import("./push.js");
   station: typeof import("./station.js");
   world: typeof import("./world.js");
+  zones: typeof import("./zones.js");
 }
 /** Returns a module if it has arrived. Otherwise requests it, and draws the page again when it arrives. */
 export type Lazy = <Name extends keyof Modules>(name: Name) => Modules[Name] | undefined;

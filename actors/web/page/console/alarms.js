@@ -39,7 +39,7 @@ export function refresh() {
 }
 
 export function view() {
-  if (isEditing()) return html`${failureView(conditions)}${editor.view()}`;
+  if (isEditing()) return html`${failureView(conditions)}${editor.view(conditions.data?.zones ?? [])}`;
   const { name: open, query, draw } = openList();
   return html`
     <div class="toolbar">

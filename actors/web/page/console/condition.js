@@ -6,6 +6,7 @@ import { failureView, severityView, typed } from "./parts.js";
 import { EMPTY, formOf, hintOf, textOf } from "./rule-form.js";
 import { Change, Query, session } from "./session.js";
 import { timelineView } from "./timeline.js";
+import { zonesView } from "./zones.js";
 
 /** A trial reads the whole period, so it starts only after the form has been unchanged for this long. */
 const SETTLED_MS = 700;
@@ -103,12 +104,14 @@ async function submit(change, body, done) {
   if (address === openAddress()) location.hash = link("alarms", { show: "conditions" }); // else the user has moved on meanwhile
 }
 
-export function view() {
+/** @param {[condition: string, digest: string][]} zones */
+export function view(zones) {
   const own = draft;
   if (own?.address !== openAddress()) return html`<p class="muted" aria-busy="true">Loading the condition.</p>`;
   const back = html`<p><a href=${link("alarms", { show: "conditions" })}>All conditions</a></p>`;
   if (chosen("condition") && !own.stored) return html`${back}<p class="failure">You have no condition of this name.</p>`;
-  return html`${back}<div class="columns narrow-first">${formView(own)}${trialView(own)}</div>`;
+  const drawing = zonesView(zones.filter(([name]) => name === own.stored?.name));
+  return html`${back}<div class="columns narrow-first">${formView(own)}${trialView(own)}</div>${drawing}`;
 }
 
 /** @param {Draft} own */

@@ -6,6 +6,7 @@ import { acknowledgeManyButton, activeRows } from "./alarm-rows.js";
 import { muteButton, muteRows } from "./mutes.js";
 import { failureView, plural } from "./parts.js";
 import { Query } from "./session.js";
+import { zonesView } from "./zones.js";
 
 const alarms = new Query("alarms");
 
@@ -23,7 +24,7 @@ export const isSilent = (device) => alarms.answered?.device === device && alarms
 export function view(device) {
   if (alarms.answered?.device !== device) return nothing;
   if (!alarms.data) return failureView(alarms);
-  const { found, note, may_mute } = alarms.data;
+  const { found, note, may_mute, zones, position } = alarms.data;
   const limits = thresholds().map(({ condition, attribute, operator, value }) => `${attribute} ${operator} ${value} (${condition})`);
   return html`<section class="card stack" aria-label="Alarms">
     <div class="toolbar">
@@ -34,5 +35,5 @@ export function view(device) {
     </div>
     ${failureView(alarms)} ${note ? html`<p class="answer warn">${note}</p>` : nothing} ${activeRows(alarms)} ${muteRows(alarms.data)}
     ${limits.length ? html`<p class="muted">Thresholds: <bdi>${limits.join(", ")}</bdi></p>` : nothing}
-  </section>`;
+  </section>${zonesView(zones, position)}`;
 }

@@ -10,8 +10,8 @@ const THINNEST = 3;
 /** @typedef {{key: string, spans: [number, number | null][]}} Row an alarm that is still active has no end */
 
 /** @param {any} trial the answer to `condition-trial` */
-export function timelineView({ covered: { from_s, to_s }, alarms, keys, rows, notes }) {
-  const found = alarms ? `${plural(alarms, "alarm")} for ${plural(keys, "device")}` : "No alarm";
+export function timelineView({ covered: { from_s, to_s }, alarms, keys, devices, rows, notes }) {
+  const found = alarms ? `${plural(alarms, "alarm")} for ${plural(devices, "device")}` : "No alarm";
   return html`
     <p class="figure" role="status">
       <b>${found}</b> <span>in the ${period(Math.round(to_s - from_s))} from ${between(from_s, to_s)}</span>
