@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from actors.web.portal.positions import POSITION
 from actors.web.portal.quantities import Quantities
 from actors.web.portal.query import Area, MapQuery
 from actors.web.portal.stations import MapLimit
@@ -60,9 +61,9 @@ class About:
 
     def offered(self, own: Quantities | None) -> list[str]:
         """Return a visitor's quantities. Devices that measure no pollutant are not shown on a map of air quality."""
-        if own is None or not own.found:
+        if own is None or not (added := [*own.found, *[POSITION] * own.has_positions]):
             return self.quantities
-        return own.found if own.seen.isdisjoint(self.quantities) else [*self.quantities, *own.found]
+        return added if own.finds and own.seen.isdisjoint(self.quantities) else [*self.quantities, *added]
 
     def document(self, groups: Container[str] | None, own: Quantities | None = None) -> bytes:
         """Return the JSON body of `GET /about`. It omits the group limits that are not in `groups`; None shows all."""

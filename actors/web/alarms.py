@@ -66,8 +66,7 @@ class Alarms:
         covered = {
             name: (series, bounds)
             for name, series in stations.series.items()
-            if area.covers(series.newest.latitude, series.newest.longitude)
-            and (bounds := _bounds(query, family, series)) is not None
+            if area.covers(*series.place) and (bounds := _bounds(query, family, series)) is not None
         }
         found: list[Crossing] = []
         async with self._slots:

@@ -17,6 +17,8 @@ import msgspec
 
 from actors.web.history import History
 from actors.web.portal.picture import Picture
+from actors.web.portal.positions import POSITION
+from actors.web.portal.query import MapQuery
 from actors.web.portal.series import HOUR_S, KEPT_HOURS
 from actors.web.portal.stations import Stations
 from actors.web.portal.viewers import Portal
@@ -71,6 +73,8 @@ class Feed:
         for quantity in self._history.quantities.found:
             if quantity not in self._portal.city:
                 self._portal.city[quantity] = Stations(self._portal.needed)
+        if self._history.quantities.has_positions:
+            self._portal.city[POSITION] = self._portal.positions
         self._quantities_changed.set()
         self._changed()
 
@@ -159,6 +163,7 @@ class Feed:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._read(client))
             seeking = tasks.create_task(self._seek_quantities(client))
+            locating = tasks.create_task(self._follow_positions(client))
             subscribed: dict[Picture, asyncio.Task[None]] = {}
             try:
                 while wanted := set(self._portal.pictures.values()):
@@ -168,7 +173,7 @@ class Feed:
                         subscribed[picture] = tasks.create_task(self._subscribe(client, picture))
                     await self._next_change()
             finally:
-                for task in (seeking, *subscribed.values()):
+                for task in (seeking, locating, *subscribed.values()):
                     task.cancel()
                 # otherwise each subscription would wait for an unreachable cluster to confirm its end
                 await client.close()
@@ -210,6 +215,18 @@ class Feed:
                 self._warn(f"the map finds no new quantities: {error}")
                 await asyncio.sleep(REFUSED_RETRY_S)
 
+    async def _follow_positions(self, client: Client) -> None:
+        """Subscribe to all positions, if the visitor may see those from readings without the selected quantity."""
+        text = MapQuery(POSITION).filter(self._columns.latitude, self._columns.longitude)
+        while True:
+            if self._history.position_scope != "with_quantity":
+                try:
+                    async with await client.subscribe(text, policy="drop_oldest", initial="valid", wakes=False) as one:
+                        await one.take()  # only waits for the subscription to fail
+                except (FilterError, RefusedError) as error:
+                    self._warn(f"the map gets only the positions in readings of the selected quantity: {error}")
+            await asyncio.sleep(REFUSED_RETRY_S)
+
     async def _read(self, client: Client) -> None:
         losses = 0
         async with client.notifications() as stream:
@@ -225,9 +242,13 @@ class Feed:
         attributes = notification.attributes
         if (content := notification._sent) and content.about:  # the SDK hides the mark of a will or a side topic
             attributes = {**attributes, **content_attributes(Content(about=content.about), sys.maxsize)}
-        for station, quantity, measurement in self._history.extractor.measurements(attributes, accepted_s):
+        if (found := self._history.extractor.extract(attributes, accepted_s)) is None:
+            return
+        for quantity, measurement in found.measurements.items():
             if quantity in self._portal.city:
-                self._portal.city[quantity].add(station, measurement, publisher, accepted_s)
+                self._portal.city[quantity].add(found.station, measurement, publisher, accepted_s)
+        if found.fix and self._history.notice_position(found.source):
+            self._portal.positions.add(found.station, found.fix, publisher, accepted_s)
 
     async def _fill_gaps(self) -> None:
         """Periodically load the stored history of the quantities that may have missed readings or have no live data."""
@@ -255,7 +276,10 @@ class Feed:
 
     async def _fill(self, quantity: str) -> None:
         for station, past in (await self._history.past(quantity, KEPT_HOURS * HOUR_S)).items():
-            self._portal.city[quantity].fill(station, *past)
+            if past.measurements:
+                self._portal.city[quantity].fill(station, past.measurements, past.times_s)
+            if past.fixes:
+                self._portal.positions.fill(station, past.fixes[-1:], [fix.time_s for fix in past.fixes])
         self._changed()
 
     def _warn(self, text: str) -> None:

@@ -55,7 +55,7 @@ class VisitorSockets:
                 status = {"cluster": self.feed.state, "now": now_s, "demo": self._site.demo}
                 self._portal.set_status(status | {"quantities": self._about.offered(self._quantities)})
                 self.feed.follow_pictures()
-                due = self._portal.refresh(_now_ms())
+                due = self._portal.refresh(_now_ms(), time.time())
                 for viewer in due:
                     self._due[viewer].set()
                 await asyncio.sleep(REST_S if due else 0)

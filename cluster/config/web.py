@@ -86,6 +86,9 @@ class WebSettings(Settings, frozen=True):
     quantities: The quantities that visitors can select. An empty list offers all that have a limit value, and without
     `limits` also the numbers that the devices send, unless the cluster was upgraded from a release that did not. A
     listed quantity without a limit may be a boolean or text state.
+    positions: Which positions the map shows. `with_quantity`: only those in readings of an offered quantity.
+    `known_devices`: all positions of the devices that have sent such a quantity. `all`: also the other devices. null
+    depends on the visitor, and shows the public nothing new after an upgrade.
     outline: The map's background: a GeoJSON file, `madrid` or `laro`. null uses whichever of these two contains the
     stations, and otherwise the countries of the world.
     tiles: A URL template for map tiles, such as `https://tiles.example/{z}/{x}/{y}.png`.
@@ -128,6 +131,7 @@ class WebSettings(Settings, frozen=True):
     zones: Annotated[list[Annotated[str, Meta(min_length=1, max_length=100)]], Meta(max_length=500)] = []
     noun: dict[Literal["en", "es"], Annotated[list[_Word], Meta(min_length=2, max_length=2)]] = {}
     push: WebPush | None = None
+    positions: Literal["with_quantity", "known_devices", "all"] | None = None
 
 
 SHIPPED_OUTLINES = ("madrid", "laro")

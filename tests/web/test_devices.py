@@ -18,6 +18,7 @@ from cluster.config import config_from
 from cluster.mqtt.packets import PubackPacket, PublishPacket
 from cluster.output.rows import Row, table_of
 from cluster.payloads.device_messages import device_name, message_kind
+from cluster.readings.reading import ReadingColumns
 from cluster.testing import LocalCluster
 from cluster.users.permission import EVERYTHING_ALLOWED
 from cluster.wire.content import About, Content, content_attributes
@@ -186,7 +187,9 @@ def test_a_sparkplug_death_needs_its_births_number_and_covers_the_nodes_devices(
         with index.transaction(tmp_path / "history" / f"{number}.sqlite", writes=True) as devices:
             for step in steps:
                 (batch,) = table_of(0, step).to_batches()
-                devices.add(scanning.sightings_in([scanning.with_devices(batch, ["customer", "station"])]))
+                devices.add(
+                    scanning.sightings_in([scanning.with_devices(batch, ["customer", "station"])], ReadingColumns())
+                )
             silent = devices.names(index.Search(since=0, clock=10, silent=True))
             assert silent == {f"a, {name}" for name in offline}
 

@@ -85,9 +85,10 @@ async def test_states_and_tracks_are_served_as_json_and_csv(tmp_path):
         changes = [[1e9, False], [1e9 + 2, True], [1e9 + 3, "=open"], [1e9 + 5, "x" * 63 + "…"]]
         assert found["changes"] == changes
         positions = [[1e9, 1, 0], [1e9 + 2, 1, 1], [1e9 + 4, 1, 2]]
-        assert await (await http.get("/track?station=a")).json() == {
+        assert await json_when(http, "/track?station=a", lambda track: not track["filling"]) == {
             "positions": positions,
             "states": [["door", changes]],
+            "filling": False,
         }
         lines = (await (await http.get("/history.csv?station=a&quantity=door")).text()).splitlines()
         assert [line.split(",")[4] for line in lines[1:4]] == ['"false"', '"true"', '"\'=open"']
@@ -102,7 +103,8 @@ async def test_a_customer_gets_only_its_own_tracks_states_and_crossings(tmp_path
         http = await fleet.visitor("acme")
         own = await json_when(http, "/track?station=acme-1", lambda track: track["positions"])
         assert [(name, [value for _, value in changes]) for name, changes in own["states"]] == [("door", [True])]
-        assert await (await http.get("/track?station=bolt-2")).json() == {"positions": [], "states": []}
+        other = await json_when(http, "/track?station=bolt-2", lambda track: not track["filling"])
+        assert (other["positions"], other["states"]) == ([], [])
         async with http.ws_connect("/live") as websocket:
             await websocket.send_json({"ask": 1, "quantity": "temp"})
             crossings = await json_when(http, "/alarms?quantity=temp&low=2&limit=8&hours=0", bool)
@@ -152,7 +154,7 @@ def test_repeated_states_and_positions_expire_and_a_roles_past_hides_earlier_one
         assert len(found.timelines.newest(way, 99)) == 2
     with index.transaction(path, after_ms=9 * DAY_MS) as found:
         assert found.timelines.changes(DOOR, 0, 11 * DAY_MS, 99) == [(10 * DAY_MS, True)]
-        assert found.timelines.sample(way, 0, 11 * DAY_MS, 99) == [(10 * DAY_MS, [10, 0])]
+        assert found.timelines.sample([way], 0, 11 * DAY_MS, 99) == [(10 * DAY_MS, [10, 0])]
 
 
 async def test_a_history_of_the_previous_format_is_readable_and_gains_tracks(tmp_path):

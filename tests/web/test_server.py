@@ -136,7 +136,7 @@ async def test_bad_frames_and_requests_get_a_reason_and_other_viewers_go_on(tmp_
             old = "1980-01-01T00:00:05Z"
             await publisher.publish({"station": "a", "no2": 1e308, "lat": 99, "lon": 0, "time": old, "owner": "Ana"})
         assert (await frame_with(bystander, "new"))["new"] == [
-            ["a", None, None, 315532805, 3600, 1e308, None, None, []]
+            ["a", None, None, 315532805, 3600, 1e308, None, None, [], None]
         ]
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import heapq
 from collections import defaultdict
 from collections.abc import Collection, Mapping
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, get_args
 
 from actors.web.history.index import DAY_MS, HOUR_MS, HistoryIndex, hour_end
 from actors.web.history.thinning import POINTS_MAX
 from actors.web.history.timelines import Report, Timeline
-from actors.web.portal.extraction import valid_place
+from actors.web.portal.positions import POSITION, Scope, Source
 from actors.web.portal.series import ALARM_HOURS, RECENT_TIMES, Bounds, Crossing, Measurement
+from cluster.language.geo import is_position
 
 TRACK_MS: Final = DAY_MS
 """The longest time that a track covers."""
@@ -23,6 +24,8 @@ class StationPast(NamedTuple):
     measurements: list[Measurement]
     times_s: list[float]
     """The times of the last few single readings."""
+    fixes: list[Measurement]
+    """The last few positions, from whichever readings."""
 
 
 class Track(NamedTuple):
@@ -32,28 +35,44 @@ class Track(NamedTuple):
     states: dict[str, list[Report]]
 
 
-def past_of(index: HistoryIndex, quantity: str, span_ms: int, most: int) -> dict[str, StationPast]:
-    """Return each station's recent readings (see `HistoryIndex.recent`), and its newest state."""
+def past_of(index: HistoryIndex, quantity: str, span_ms: int, most: int, scope: Scope) -> dict[str, StationPast]:
+    """Return each station's recent readings (see `HistoryIndex.recent`), its newest state, and its last positions."""
     timelines = index.timelines
-    pasts: defaultdict[str, StationPast] = defaultdict(lambda: StationPast([], []))
+    pasts: defaultdict[str, StationPast] = defaultdict(lambda: StationPast([], [], []))
     for station, _, value, time_s, latitude, longitude in index.recent(quantity, span_ms, most):
-        pasts[station or ""].measurements.append(Measurement(time_s, value, *valid_place(latitude, longitude)))
-    for station, (measurements, times_s) in pasts.items():
+        place = (latitude, longitude) if is_position(latitude, longitude) else (None, None)
+        pasts[station or ""].measurements.append(Measurement(time_s, value, *place))
+    for station, (measurements, times_s, _) in pasts.items():
         times_s += [time_ms / 1000 for time_ms in index.last_times(station, quantity, RECENT_TIMES)]
-        # A late upload must not move a station back to where it was earlier.
-        for _, (latitude, longitude) in timelines.newest(Timeline("position", "", station)):
-            measurements[-1] = measurements[-1]._replace(latitude=latitude, longitude=longitude)
         for _, groups in timelines.newest(Timeline("groups", quantity, station)):
             measurements[-1] = measurements[-1]._replace(groups=tuple(groups))
     for station in timelines.stations("state", quantity):
         if reports := timelines.newest(Timeline("state", quantity, station), RECENT_TIMES):
-            (time_ms, state), (measurements, times_s) = reports[-1], pasts[station]
+            (time_ms, state), (measurements, times_s, _) = reports[-1], pasts[station]
             times_s += [report.time_ms / 1000 for report in reports]
             if not measurements or measurements[-1].time_s < time_ms / 1000:
-                places = timelines.newest(Timeline("position", "", station), 1, time_ms)
-                latitude, longitude = places[0].value if places else (None, None)
-                measurements.append(Measurement(time_ms / 1000, 0, latitude, longitude, state))
+                measurements.append(Measurement(time_ms / 1000, 0, None, None, state))
+    stations = list(pasts)
+    if quantity == POSITION and scope == "all":
+        stations = list({station for source in get_args(Source) for station in timelines.stations("position", source)})
+    for station in stations:
+        reports = sorted(one for key in _ways(station, scope) for one in timelines.newest(key, RECENT_TIMES))
+        pasts[station].fixes.extend(Measurement.of_fix(time_ms / 1000, *place) for time_ms, place in reports)
     return pasts
+
+
+def _ways(station: str, scope: Scope) -> list[Timeline]:
+    """Return the timelines of a station's positions that a visitor sees. Visitors of all scopes may share an index."""
+    return [
+        Timeline("position", source, station) for source in ([""] if scope == "with_quantity" else get_args(Source))
+    ]
+
+
+def is_known(index: HistoryIndex, station: str, quantities: Collection[str]) -> bool:
+    """Return whether a station has sent any of these quantities."""
+    return any(
+        index.series(station, one) or index.timelines.newest(Timeline("state", one, station)) for one in quantities
+    )
 
 
 def changes_of(index: HistoryIndex, station: str, quantity: str, days: int, until_ms: int | None) -> list[Report]:
@@ -67,12 +86,14 @@ def _newest_ms(index: HistoryIndex, key: Timeline) -> int:
     return max((report.time_ms for report in index.timelines.newest(key)), default=0)
 
 
-def track_of(index: HistoryIndex, station: str, states: Collection[str], days: int, until_ms: int | None) -> Track:
+def track_of(
+    index: HistoryIndex, station: str, states: Collection[str], days: int, until_ms: int | None, scope: Scope
+) -> Track:
     """Return a station's positions in the TRACK_MS up to `until_ms`, and its states in the `days` days up to then."""
-    key = Timeline("position", "", station)
-    end_ms = _newest_ms(index, key) if until_ms is None else until_ms
+    keys = _ways(station, scope)
+    end_ms = max(_newest_ms(index, key) for key in keys) if until_ms is None else until_ms
     changes = {name: changes_of(index, station, name, days, until_ms) for name in sorted(states)}
-    positions = index.timelines.sample(key, end_ms - TRACK_MS, end_ms, POINTS_MAX)
+    positions = index.timelines.sample(keys, end_ms - TRACK_MS, end_ms, POINTS_MAX)
     return Track(positions, {name: found for name, found in changes.items() if found})
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+import math
 import sqlite3
 import time
 import weakref
@@ -22,19 +23,21 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from actors.storage.map_quantities import ALL_FOUND, HISTORY_FOLDER
-from actors.web.history.devices import StationPast, Track, changes_of, crossings_of, past_of, track_of
+from actors.storage.map_quantities import ALL_FOUND, HISTORY_FOLDER, began_with_positions
+from actors.web.history.devices import StationPast, Track, changes_of, crossings_of, is_known, past_of, track_of
 from actors.web.history.index import DAY_MS, HistoryIndex, NewReadings, OutputPosition, prepare, transaction
 from actors.web.history.thinning import Chart, chart_of
 from actors.web.history.timelines import Report, Timeline
 from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in, open_output, tables_of
 from actors.web.portal.extraction import Extractor
+from actors.web.portal.positions import POSITION, Scope, Source
 from actors.web.portal.quantities import Quantities
 from actors.web.portal.series import Bounds, Crossing
 from actors.web.users import Visitor
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.files import stamp_of
+from cluster.helpers.log_once import warn_once
 from cluster.helpers.turns import in_turns
 from cluster.payloads.reading_time import EDGE_TIME
 from cluster.readings.limits import Limits
@@ -62,6 +65,10 @@ VALUE_MAX: Final = 1e300
 """Readings with larger values are not indexed, because their sums could overflow."""
 EARLIEST_S: Final = -5_364_662_400
 """Readings before the year 1800 are skipped."""
+HIDES_POSITIONS: Final = (
+    "the map hides some positions from visitors without a login, because their readings have no offered quantity or "
+    "their coordinates are text; set web.positions to `all` to show them, or to `%s` to end this warning"
+)
 
 _COLUMNS: Final = ["publisher", "time_accepted", "time_published", *ATTRIBUTE_COLUMNS]
 DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
@@ -83,6 +90,8 @@ class History:
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
         self.extractor = Extractor(self._columns, self.quantities, limits)
         self.visitor = visitor
+        self._is_new = False
+        self._checked_s = -math.inf
         self._prepared: tuple[Path, list[str]] | None = None
         self._positions: tuple[object, dict[int, OutputPosition]] = None, {}
         """The state of the index file when its positions were last read, and those positions."""
@@ -94,6 +103,28 @@ class History:
         self.extra_lag_s = config.output.commit_age_s + self._max_age_s if config.output.is_remote else 0.0
         """How much later a reading may be indexed because the output is on object storage."""
 
+    @property
+    def position_scope(self) -> Scope:
+        """Which positions the visitor sees. Without the setting, an upgrade shows the public nothing new."""
+        if self.config.web.positions is not None:
+            return self.config.web.positions
+        if self.visitor.is_logged_in:
+            return "all"
+        if not self._is_new and time.monotonic() - self._checked_s > POLL_S:  # the cluster may start after its page
+            self._is_new, self._checked_s = began_with_positions(self.config.directory), time.monotonic()
+        return "with_quantity" if not self._is_new else "all" if self.quantities.finds else "known_devices"
+
+    def notice_position(self, source: Source) -> bool:
+        """Record that a position has come from this kind of reading, and return whether it moves a marker."""
+        if not source:
+            return True
+        scope = self.position_scope
+        if scope == "all" and source == "alone":
+            self.quantities.add_positions()
+        elif scope == "with_quantity" and self.config.web.positions is None:
+            warn_once(HIDES_POSITIONS % scope)
+        return scope != "with_quantity"
+
     # Queries -----------------------------------------------------------------------------------------------------
 
     async def chart(self, station: str, quantity: str, days: int, until_ms: int | None = None) -> Chart:
@@ -103,8 +134,9 @@ class History:
 
     async def past(self, quantity: str, seconds: int) -> dict[str, StationPast]:
         """Return what the live map needs of each station's last `seconds`, or nothing if the index is unreadable."""
+        scope = self.position_scope
         try:
-            return await self._read(lambda index: past_of(index, quantity, seconds * 1000, RECENT_MAX)) or {}
+            return await self._read(lambda index: past_of(index, quantity, seconds * 1000, RECENT_MAX, scope)) or {}
         except sqlite3.Error as error:
             self._warn(f"cannot be read: {error}")
             return {}
@@ -117,8 +149,15 @@ class History:
 
     async def track(self, station: str, days: int, until_ms: int | None = None) -> Track:
         """Return a station's positions and states; see `track_of`. Raises sqlite3.Error."""
-        states = self.extractor.states
-        return await self._read(lambda index: track_of(index, station, states, days, until_ms)) or Track([], {})
+        scope, offered = self.position_scope, self.quantities.configured | self.quantities.seen
+
+        def query(index: HistoryIndex) -> Track:
+            is_hidden = scope == "known_devices" and not is_known(index, station, offered)
+            return track_of(
+                index, station, self.extractor.states, days, until_ms, "with_quantity" if is_hidden else scope
+            )
+
+        return await self._read(query) or Track([], {})
 
     async def crossings(
         self, quantity: str, stations: Mapping[str, Bounds], until_s: float, most: int
@@ -178,7 +217,7 @@ class History:
 
     async def catch_up(self, max_age_s: float = 0.0) -> None:
         """Index all readings committed to the output log. Raises OutputError, OSError or sqlite3.Error."""
-        known = len(self.quantities.seen)
+        known = len(self.quantities.seen) + self.quantities.has_positions
         while (permission := await self.permission()) is not None:
             path = self._path(permission)
             try:
@@ -191,7 +230,7 @@ class History:
                     raise
                 self._warn(f"is damaged and is being rebuilt; its file is kept as {path.replace(f'{path}.damaged')}")
             self.filling = True
-        if self.filling or len(self.quantities.seen) > known:
+        if self.filling or len(self.quantities.seen) + self.quantities.has_positions > known:
             self.filling = False
             self.filled()
 
@@ -217,6 +256,8 @@ class History:
             # They may have been indexed before a restart, or for another user with the same permission.
             for name in await asyncio.to_thread(_run, path, HistoryIndex.quantities) if self.quantities.finds else ():
                 self.quantities.add(name)
+            if await asyncio.to_thread(_run, path, lambda index: index.timelines.stations("position", "alone", 1)):
+                self.notice_position("alone")
         unread = _unread(output, positions)
         for slot, offsets in unread.items():
             self._added_s = time.monotonic()
@@ -224,15 +265,17 @@ class History:
         return any(len(offsets) > STEP_ROWS for offsets in unread.values())
 
     def _indexed_names(self) -> list[str]:
-        """Return the quantities, and a name for the limits' groups, so that a change of either is indexed."""
+        """Return the quantities, and names for the positions and the limits' groups, so that a change is indexed."""
         groups = [msgspec.json.encode(self.extractor.groups, order="sorted").decode()] if self.extractor.groups else []
         # A quantity is found at its first reading, so it needs no second pass.
-        return [*self.quantities.configured, *groups, *[ALL_FOUND] * self.quantities.finds]
+        return [*self.quantities.configured, POSITION, *groups, *[ALL_FOUND] * self.quantities.finds]
 
     @property
     def _needed(self) -> frozenset[str]:
         """A row without any of these attributes has nothing to index."""
-        return frozenset([self._columns.station]) if self.quantities.finds else self.quantities.configured
+        if self.quantities.finds:
+            return frozenset([self._columns.station])
+        return self.quantities.configured | {self._columns.latitude}
 
     async def _index_rows(self, output: Log, slot: int, offsets: range, path: Path, permission: Permission) -> None:
         segments = output.segments(slot, offsets.start, offsets.stop)
@@ -273,12 +316,17 @@ class History:
                 continue
             if self._columns.time_published:  # it counts like a gateway's stamp, so an unset clock is ignored
                 attributes.setdefault(EDGE_TIME, published_us / 1e6)
-            for station, quantity, one in self.extractor.measurements(attributes, accepted_us / 1e6):
-                if len(station) > STATION_CHARACTERS or abs(one.value) > VALUE_MAX or one.time_s < EARLIEST_S:
+            extract = self.extractor.extract(attributes, accepted_us / 1e6)
+            if extract is None or len(station := extract.station) > STATION_CHARACTERS:
+                continue
+            if (fix := extract.fix) and fix.time_s >= EARLIEST_S:
+                self.notice_position(extract.source)
+                way = Timeline("position", extract.source, station)
+                reports[way][round(fix.time_s * 1000)] = fix.latitude, fix.longitude
+            for quantity, one in extract.measurements.items():
+                if abs(one.value) > VALUE_MAX or one.time_s < EARLIEST_S:
                     continue
-                time_ms, place = round(one.time_s * 1000), (one.latitude, one.longitude)
-                if one.latitude is not None:
-                    reports[Timeline("position", "", station)][time_ms] = place
+                time_ms = round(one.time_s * 1000)
                 if one.state is not None:
                     reports[Timeline("state", quantity, station)][time_ms] = one.state
                     continue
@@ -287,7 +335,7 @@ class History:
                 new = found[station, quantity]
                 new.values[time_ms] = one.value
                 if one.latitude is not None:
-                    new.place = place
+                    new.place = one.latitude, one.longitude
 
     def _warn(self, text: str) -> None:
         if text != self._warning:

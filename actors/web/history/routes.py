@@ -91,6 +91,7 @@ class ChartRoutes:
         document = {
             "positions": [(time_ms / 1000, *place) for time_ms, place in positions],
             "states": [(name, _in_seconds(changes)) for name, changes in states.items()],
+            "filling": self._history.filling,
         }
         return _response(msgspec.json.encode(document), "application/json")
 

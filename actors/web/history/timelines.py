@@ -7,7 +7,8 @@ that is reported every second costs as much to show as its changes. Reports may 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import groupby
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
@@ -37,7 +38,7 @@ Kind = Literal["state", "position", "groups"]
 
 
 class Timeline(NamedTuple):
-    """The key of a timeline. A position belongs to no quantity, and has the empty name."""
+    """The key of a timeline. A position has its `Source` in place of a quantity."""
 
     kind: Kind
     quantity: str
@@ -82,9 +83,9 @@ class Timelines:
                 execute(expired, (number, float(last - keep_ms)))
         return left_out
 
-    def stations(self, kind: Kind, quantity: str) -> list[str]:
-        found = self._database.execute("select station from timeline where kind = ? and quantity = ?", (kind, quantity))
-        return [station for (station,) in found]
+    def stations(self, kind: Kind, quantity: str, most: int = -1) -> list[str]:
+        statement = "select station from timeline where kind = ? and quantity = ? limit ?"
+        return [station for (station,) in self._database.execute(statement, (kind, quantity, most))]
 
     def newest(self, key: Timeline, count: int = 1, until_ms: int = 1 << 62) -> list[Report]:
         """Return the last reports up to a time, oldest first."""
@@ -101,20 +102,15 @@ class Timelines:
             found += [report for report in first if report not in found[-1:]]
         return found[::-1]
 
-    def sample(self, key: Timeline, after_ms: int, until_ms: int, most: int) -> list[Report]:
-        """Return about `most` changes of a range at most, spread evenly over the time that has any."""
-        first = self._reports("changed and time > ? order by time limit 1", key, after_ms)
-        last = self.newest(key, 1, until_ms)
-        if not first or not last:
-            return []
-        start_ms = first[0].time_ms
-        step_ms = max(0, last[0].time_ms - start_ms) // most + 1
-        statement = (
-            "select min(time), value from report where timeline = ?1 and changed and time >= ?2 and time <= ?3 "
-            "group by (time - ?2) / ?4 order by 1"
-        )
-        found = _decoded(self._database.execute(statement, (self._id_of(key), start_ms, until_ms, step_ms)))
-        return found + last if found and found[-1].value != last[0].value else found
+    def sample(self, keys: Sequence[Timeline], after_ms: int, until_ms: int, most: int) -> list[Report]:
+        """Merge timelines, and return the changes in a range. More than about `most` are thinned evenly."""
+        numbers = [str(number) for key in keys if (number := self._id_of(key)) is not None]
+        # A value that repeats in its own timeline may differ from the one in between in another.
+        wanted = f"timeline in ({','.join(numbers)}) {'and changed' if len(numbers) == 1 else ''}"
+        statement = f"select time, value from report where {wanted} and time > ? and time <= ? order by time"
+        rows = self._database.execute(statement, (after_ms, until_ms))
+        changes = [next(same) for _, same in groupby(rows, lambda row: row[1])]
+        return _decoded(changes[: -1 : len(changes) // most + 1] + changes[-1:])
 
     def _id_of(self, key: Timeline) -> int | None:
         statement = "select id from timeline where kind = ? and quantity = ? and station = ?"
@@ -126,5 +122,5 @@ class Timelines:
         return _decoded(self._database.execute(statement, (self._id_of(key), *parameters)))
 
 
-def _decoded(rows: sqlite3.Cursor) -> list[Report]:
+def _decoded(rows: Iterable[tuple[int, str]]) -> list[Report]:
     return [Report(time_ms, msgspec.json.decode(value)) for time_ms, value in rows]

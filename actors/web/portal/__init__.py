@@ -2,7 +2,8 @@
 
     query       a visitor's choice of quantity and area, and its subscription filter
     quantities  the quantities that the map offers
-    extraction  the numbers, states and limit groups of a publication
+    positions   the position in a reading, its time, and which positions a visitor sees
+    extraction  the numbers, states, position and limit groups of a publication
     series      one quantity at one station: the newest reading, running means and limit crossings
     stations    all series of one quantity
     city_clock  the map's current time, robust against sensors with a wrong clock

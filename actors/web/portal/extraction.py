@@ -2,23 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
+from typing import NamedTuple
 
-from actors.web.portal.quantities import Quantities
+from actors.web.portal.positions import Source, TrackerClocks, fix_time_s, position_in
+from actors.web.portal.quantities import POLLUTANTS, Quantities
 from actors.web.portal.series import Measurement
+from cluster.language.geo import is_position
 from cluster.language.normal import Value
 from cluster.payloads.device_messages import READING, message_kind
 from cluster.readings.limits import Limits, label_of
-from cluster.readings.reading import ReadingColumns, readings_of
+from cluster.readings.reading import ReadingColumns, readings_of, station_name
 
 STATE_CHARACTERS = 64
 """A longer text state is shortened, and ends with an ellipsis."""
+
+
+class Extract(NamedTuple):
+    """What the map may show of one publication."""
+
+    station: str
+    measurements: dict[str, Measurement]  # by offered quantity
+    fix: Measurement | None
+    source: Source
 
 
 class Extractor:
     def __init__(self, columns: ReadingColumns, quantities: Quantities, limits: Limits) -> None:
         self._columns = columns
         self._quantities = quantities
+        self._clocks = TrackerClocks(columns)
         names = (columns.station, columns.quantity, columns.time, columns.latitude, columns.longitude)
         self.states = quantities.configured.difference(names, (limit.quantity for limit in limits.limits))
         """The quantities that may be booleans or text. A quantity with a limit is always a number."""
@@ -28,24 +41,31 @@ class Extractor:
             if limit.where:
                 self.groups.setdefault(limit.quantity, {})[limit.name] = limit.group
 
-    def measurements(
-        self, attributes: Mapping[str, Value], accepted_s: float
-    ) -> Iterator[tuple[str, str, Measurement]]:
-        """Yield the station, quantity and measurement of each reading that the map offers."""
-        if message_kind(attributes) != READING:
-            return
+    def extract(self, attributes: Mapping[str, Value], accepted_s: float) -> Extract | None:
+        """Return a publication's offered quantities and its position, or None if it is no reading of a station."""
+        columns = self._columns
+        if (station := station_name(attributes.get(columns.station))) is None or message_kind(attributes) != READING:
+            return None
+        time_s, place = self._clocks.time_s(station, attributes, accepted_s), position_in(attributes, columns)
+        fix = place and Measurement.of_fix(fix_time_s(time_s, accepted_s), *place)
+        is_numeric = is_position(attributes.get(columns.latitude), attributes.get(columns.longitude))
+        latitude, longitude = place if place and is_numeric else (None, None)
+        measurements = {}
         states = {name: value for name in self.states if isinstance(value := attributes.get(name), bool | str)}
-        # With a number in their place, states get their station, time and position by the rules for readings.
+        # With a number in their place, states are selected by the rules for readings.
         numbers = {**attributes, **dict.fromkeys(states, 0)} if states else attributes
-        for station, quantity, value, time_s, *place in readings_of(numbers, self._columns, accepted_s):
-            if station is not None and self._quantities.finds and quantity not in self._quantities.seen:
+        for _, quantity, value, *_ in readings_of(numbers, columns, accepted_s):
+            if self._quantities.finds and quantity not in self._quantities.seen:
                 self._quantities.notice(quantity, attributes)
-            if station is not None and quantity in self._quantities:
+            if quantity in self._quantities:
                 state = states.get(quantity)
                 if isinstance(state, str) and len(state) > STATE_CHARACTERS:
                     state = f"{state[: STATE_CHARACTERS - 1]}…"
                 groups = self._groups_of(quantity, attributes) if quantity in self.groups else ()
-                yield station, quantity, Measurement(time_s, value, *valid_place(*place), state, groups)
+                measurements[quantity] = Measurement(time_s, value, latitude, longitude, state, groups)
+        if not measurements and POLLUTANTS.isdisjoint(attributes):
+            return Extract(station, measurements, fix, "alone")
+        return Extract(station, measurements, fix, "" if measurements and is_numeric else "other")
 
     def _groups_of(self, quantity: str, attributes: Mapping[str, Value]) -> tuple[str, ...]:
         return tuple(
@@ -53,10 +73,3 @@ class Extractor:
             for limit, group in self.groups[quantity].items()
             if all(label_of(attributes.get(name)) in values for name, values in group.items())
         )
-
-
-def valid_place(latitude: float | None, longitude: float | None) -> tuple[float | None, float | None]:
-    """Return a position, or None twice if it is invalid. GPS receivers send the position 0, 0 when they have no fix."""
-    if latitude is None or longitude is None or abs(latitude) > 90 or abs(longitude) > 180:
-        return None, None
-    return (None, None) if latitude == longitude == 0 else (latitude, longitude)

@@ -1,15 +1,15 @@
 """A picture is the set of stations that match one map query. Its JSON frames are encoded once for all its viewers.
 
     {"picture": 12, "clock": S, "all": [ROW, ...], "others": [[NAME, LAT, LON], ...], "note": null}
-    {"picture": 12, "clock": S, "new": [ROW, ...], "gone": [NAME, ...]}
+    {"picture": 12, "clock": S, "new": [ROW, ...], "gone": [NAME, ...], "moved": [[NAME, LAT, LON], ...]}
 
-ROW is a `StationRow`, and `others` lists the stations that measure only other quantities. Only the latest delta is
-kept. A viewer that is further behind gets the `all` frame, so a slow browser needs no queue.
+ROW is a `StationRow`, and `others` lists the stations that measure only other quantities. `moved` updates those.
+Only the latest delta is kept. A viewer that is further behind gets the `all` frame, so a slow browser needs no queue.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -33,6 +33,7 @@ class Picture:
         self._city = city
         self._stations = city[query.quantity]
         self._rows: dict[str, StationRow] = {}
+        self._others: dict[str, tuple[object, ...]] = {}
         self._note: str | None = None
         self._all_frame: bytes | None = None
         self._new_frame: bytes | None = None
@@ -43,8 +44,10 @@ class Picture:
         self.version += 1
         self._all_frame = self._new_frame = None
 
-    def update(self, changes: Mapping[str, StationRow | None]) -> None:
-        """Add, update or remove this query's stations, given the changes from `Stations.take_changes`."""
+    def update(self, changes: Mapping[str, StationRow | None], located: Iterable[str] = ()) -> None:
+        """Apply the changes from `Stations.take_changes`, and the positions of the other `located` stations."""
+        moved = {name: other for name in located if (other := self._other(name)) and other != self._others.get(name)}
+        self._others |= moved
         new, gone = [], []
         for name, row in changes.items():
             if row is not None and self.query.covers(row.latitude, row.longitude):
@@ -53,10 +56,11 @@ class Picture:
             elif self._rows.pop(name, None) is not None:
                 gone.append(name)
         note = "refused" if self.refused else "crowded" if self._stations.crowded else None
-        if new or gone or note != self._note:
+        if new or gone or moved or note != self._note:
             self.version += 1
             self._all_frame = None
-            self._new_frame = self._encode(new=new, gone=gone) if note == self._note else None
+            delta = {"moved": [*moved.values()]} if moved else {}
+            self._new_frame = self._encode(new=new, gone=gone, **delta) if note == self._note else None
             self._note = note
 
     def frame_after(self, version: int | None) -> bytes:
@@ -64,14 +68,17 @@ class Picture:
         if version == self.version - 1 and self._new_frame is not None:
             return self._new_frame
         if self._all_frame is None:
-            others = {
-                name: row[:3]  # name, latitude, longitude
-                for stations in self._city.values()
-                for name, row in stations.rows.items()
-                if name not in self._stations.rows and self.query.covers(row.latitude, row.longitude)
-            }
-            self._all_frame = self._encode(all=[*self._rows.values()], others=[*others.values()], note=self._note)
+            names = (name for stations in self._city.values() for name in stations.rows)
+            self._others = {name: other for name in dict.fromkeys(names) if (other := self._other(name))}
+            self._all_frame = self._encode(all=[*self._rows.values()], others=[*self._others.values()], note=self._note)
         return self._all_frame
+
+    def _other(self, name: str) -> tuple[object, ...] | None:
+        """Return the name and position of a station in the area that has only other quantities."""
+        if name in self._stations.rows:
+            return None
+        row = next((stations.rows[name] for stations in self._city.values() if name in stations.rows), None)
+        return row[:3] if row and self.query.covers(row.latitude, row.longitude) else None
 
     def _encode(self, **parts: object) -> bytes:
         return msgspec.json.encode({"picture": self.number, "clock": self._stations.clock_s, **parts})

@@ -49,6 +49,8 @@ class Quantities:
         self.seen: set[str] = set()
         """The quantities, configured or found, of which a reading has been seen. Empty without `finds`."""
         self.changed: Callable[[], None] = lambda: None
+        self.has_positions = False
+        """Whether POSITION is offered too, because a reading has had nothing else to show."""
         self._is_full = False
 
     def __contains__(self, name: object) -> bool:
@@ -86,9 +88,14 @@ class Quantities:
             log.warning("the map offers %d quantities, and omits %r and others; set web.quantities", FOUND_MAX, name)
             self.changed()
 
+    def add_positions(self) -> None:
+        if not self.has_positions:
+            self.has_positions = True
+            self.changed()
+
     def clear(self) -> None:
         self.seen.clear()
-        self._is_full = False
+        self._is_full = self.has_positions = False
         self.changed()
 
     def unseen_filter(self, station: str) -> str | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from typing import NamedTuple
 
+from actors.web.portal.positions import POSITION
 from cluster.language import F
 
 SMALLEST_SPAN = 2.0**-7
@@ -59,5 +60,7 @@ class MapQuery(NamedTuple):
 
         With `states`, the quantity may also be a boolean or text.
         """
+        if self.quantity == POSITION:  # an area would miss coordinates as text, and a device that leaves it
+            return str(F[latitude].exists() & F[longitude].exists())
         measured = F[self.quantity].exists() if states else F[self.quantity].is_number()
         return str(measured if self.area is None else measured & F.within(latitude, longitude, *self.area))

@@ -3,9 +3,9 @@
 A reading may arrive live, as a retained message for each new subscription, and from the history. It is counted
 once.
 
-The newest reading is the one with the latest timestamp, so a late arrival does not replace it. The exception is a much
-older reading from a different publisher instance, which restarts the series. Otherwise a replay that starts over in
-January would stay stuck at the previous December.
+The newest reading is the one with the latest timestamp, so a late arrival does not replace it. There are two
+exceptions. A reading from the future yields to the next current one. In a replay, a much older reading from a different
+publisher instance restarts the series, or a replay that starts over in January would stay at the previous December.
 
 A running mean is the mean of hourly means, as in Directive 2008/50/EC, annex XI. An hour includes its end.
 """
@@ -19,13 +19,17 @@ from typing import NamedTuple
 
 import msgspec
 
+from actors.web.portal.positions import SKEW_S
+
 HOUR_S = 3600
 ALARM_HOURS = 24
 """How many hours back the map lists the times at which a station crossed a pollution limit."""
 KEPT_HOURS = ALARM_HOURS + 24
 """Hours of data kept per station: ALARM_HOURS, plus the 24 that the first daily mean of that period needs."""
 RESTART_S = 3 * HOUR_S
-"""A backward jump in a station's timestamps of this size resets its data, if the publisher has changed too."""
+"""A backward jump in a station's timestamps of this size restarts a replay, if the publisher has changed too."""
+REPLAY_S = 7 * 24 * HOUR_S
+"""A station whose newest reading is further from the present is a replay. For the others, older data is a backlog."""
 
 RECENT_TIMES = 9
 """The number of latest readings from which a station's current reporting interval is taken."""
@@ -45,6 +49,11 @@ class Measurement(NamedTuple):
     """A boolean or text state, which takes the place of `value`."""
     groups: tuple[str, ...] = ()
     """The names of the limits with `where` that the publication matches."""
+
+    @classmethod
+    def of_fix(cls, time_s: float, latitude: float, longitude: float) -> Measurement:
+        """Return a position as a reading of POSITION, which has an empty state."""
+        return cls(time_s, 0, latitude, longitude, "")
 
 
 class Bounds(NamedTuple):
@@ -71,6 +80,8 @@ class StationRow(NamedTuple):
     mean_8_hours: float | None
     mean_24_hours: float | None
     groups: tuple[str, ...] = ()
+    located_s: float | None = None
+    """The time of the position, which may come from another reading."""
 
 
 class Crossing(NamedTuple):
@@ -95,16 +106,18 @@ class _Hour(msgspec.Struct, gc=False):
 class StationSeries:
     """The last KEPT_HOURS hours of one quantity at one station."""
 
-    __slots__ = ("_accepted_s", "_hours", "_times_s", "name", "newest", "publisher")
+    __slots__ = ("_accepted_s", "_hours", "_times_s", "fix", "name", "newest", "publisher")
 
     def __init__(self, name: str, first: Measurement) -> None:
         self.name = name
         self.newest = first
+        self.fix: Measurement | None = None
+        """The station's newest position, from whichever reading."""
         self.publisher: tuple[str, int] | None = None
         """The id and instance of the newest reading's publisher.
 
         None if that reading came from the history, or if no subscription covers the station any more. Only then may the
-        history replace it.
+        history replace a reading of a replay.
         """
         self._accepted_s = 0.0  # when the cluster accepted `newest`
         self._hours: dict[int, _Hour] = {}  # by the hour's end, in hours since 1970
@@ -115,16 +128,19 @@ class StationSeries:
         """Add a live reading, which the cluster accepted at `accepted_s`."""
         behind_s = self.newest.time_s - reading.time_s  # negative if the reading is newer
         came_later = accepted_s >= self._accepted_s
-        is_other_run = publisher != self.publisher and abs(behind_s) > RESTART_S
+        is_replay = abs(accepted_s - max(self.newest.time_s, reading.time_s)) > REPLAY_S
+        is_other_run = is_replay and publisher != self.publisher and abs(behind_s) > RESTART_S
         if is_other_run and behind_s < 0 and not came_later:
             return  # a retained message from before the series restarted
+        is_current = self._accepted_s - SKEW_S <= reading.time_s <= accepted_s + SKEW_S
+        overrules = came_later and is_current and not is_replay and self.newest.time_s > accepted_s + SKEW_S
         if restarts := is_other_run and behind_s > 0 and came_later:
             self._hours.clear()
             self._times_s.clear()
         is_correction = behind_s == 0 and came_later
         if is_correction and reading.state is None and self.newest.state is None:
             self._hours[_hour_of(reading.time_s)].total += reading.value - self.newest.value
-        if behind_s < 0 or is_correction or restarts:
+        if behind_s < 0 or is_correction or restarts or overrules:
             self.newest, self.publisher, self._accepted_s = reading, publisher, accepted_s
         _add_to_hour(self._hours, reading)
         self._note_times([reading.time_s])
@@ -137,7 +153,8 @@ class StationSeries:
         For each hour, either the historical or the live data is kept, whichever has more readings. `times_s` are the
         times of the last single readings, which `readings` may have replaced by means.
         """
-        if self.publisher is None and readings[-1].time_s > self.newest.time_s:
+        is_after_backlog = -SKEW_S <= self._accepted_s - readings[-1].time_s <= REPLAY_S
+        if (self.publisher is None or is_after_backlog) and readings[-1].time_s > self.newest.time_s:
             self.newest = readings[-1]
             _add_to_hour(self._hours, self.newest)
         stored: dict[int, _Hour] = {}
@@ -151,11 +168,16 @@ class StationSeries:
         self._note_times(time_s for time_s in times_s if time_s <= self.newest.time_s)
         self._drop_old_hours()
 
+    @property
+    def place(self) -> tuple[float | None, float | None]:
+        located = self.fix or self.newest
+        return located.latitude, located.longitude
+
     def row(self, needed: HoursNeeded) -> StationRow:
-        time_s, value, latitude, longitude, state, groups = self.newest
+        time_s, value, _, _, state, groups = self.newest
         means = self.current_mean(8, needed), self.current_mean(24, needed)
-        shown = value if state is None else state
-        return StationRow(self.name, latitude, longitude, time_s, self.interval_s(), shown, *means, groups)
+        shown, located_s = value if state is None else state, self.fix and self.fix.time_s
+        return StationRow(self.name, *self.place, time_s, self.interval_s(), shown, *means, groups, located_s)
 
     def current_mean(self, hours: int, needed: HoursNeeded) -> float | None:
         """Return the running mean up to the newest reading, or None if too few hours have data."""

@@ -5,8 +5,9 @@ All map queries for the quantity read from this one copy, so their results are c
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from actors.web.portal.city_clock import CityClock
@@ -36,6 +37,8 @@ class Stations:
         """The names of the limits with `where` that any of those rows has matched."""
         self.crowded = False
         """Whether a station has been evicted because there were more than STATIONS_MAX."""
+        self.present_s = math.inf
+        """The wall clock, which the map's time never passes."""
         self._clock = CityClock(self.series)
         self._needed = needed
         self._limits = limits
@@ -75,12 +78,19 @@ class Stations:
     @property
     def clock_s(self) -> float | None:
         """The map's current time according to `CityClock`, or None before the first reading."""
-        return self._clock.time_s
+        return self._clock.time_s and min(self._clock.time_s, self.present_s)
 
     @property
     def is_live(self) -> bool:
         """Whether any station's newest reading came from an open subscription."""
         return any(series.publisher is not None for series in reversed(self.series.values()))
+
+    def locate(self, positions: Stations, moved: Iterable[str]) -> None:
+        """Give the `moved` stations, and those with a new reading, their newest position."""
+        for name in (*self._touched, *moved):
+            if name in self.series and name in positions.series:
+                self.series[name].fix = positions.series[name].newest
+                self._touched[name] = None
 
     def take_changes(self) -> dict[str, StationRow | None]:
         """Update `rows` and return the changed ones by name, with None for a removed station."""

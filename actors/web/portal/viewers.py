@@ -12,6 +12,7 @@ viewer's socket is writable.
 from __future__ import annotations
 
 import itertools
+import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from dataclasses import dataclass
 import msgspec
 
 from actors.web.portal.picture import Picture
+from actors.web.portal.positions import POSITION
 from actors.web.portal.query import Area, MapQuery
 from actors.web.portal.series import HoursNeeded
 from actors.web.portal.stations import MapLimit, Stations
@@ -74,6 +76,8 @@ class Portal:
             quantity: Stations(needed, [one for one in limits if one.family[0].quantity == quantity])
             for quantity in quantities
         }
+        self.positions = Stations(needed)
+        """Each station's newest position. It is in `city` too while the map offers POSITION."""
         self.pictures: dict[MapQuery, Picture] = {}
         self._settings = settings
         self._viewers: set[Viewer] = set()
@@ -127,6 +131,7 @@ class Portal:
         self._completed[picture] = refused
 
     def clear_readings(self) -> None:
+        self.positions.clear()
         for quantity, stations in self.city.items():
             stations.clear()
             removed = stations.take_changes()
@@ -138,9 +143,16 @@ class Portal:
     def set_status(self, status: Mapping[str, object]) -> None:
         self._status = msgspec.json.encode({"status": status})
 
-    def refresh(self, now_ms: int) -> list[Viewer]:
+    def refresh(self, now_ms: int, present_s: float = math.inf) -> list[Viewer]:
         """Update the map queries' results, close the unused ones, and return the viewers that have pending frames."""
-        changes = {quantity: stations.take_changes() for quantity, stations in self.city.items()}
+        self.positions.present_s = present_s
+        moved = self.positions.take_changes()
+        changes = {POSITION: moved}
+        for quantity, stations in self.city.items():
+            if stations is not self.positions:
+                stations.present_s = present_s
+                stations.locate(self.positions, moved)
+                changes[quantity] = stations.take_changes()
         while self._completed:
             picture, refused = self._completed.popitem()
             picture.whole, picture.refused = True, refused
@@ -153,7 +165,7 @@ class Portal:
             if now_ms - picture.wanted_ms > LINGER_MS:
                 self._close(query)
             else:
-                picture.update(changes[query.quantity])
+                picture.update(changes[query.quantity], moved)
         return [viewer for viewer in self._viewers if self._has_pending_frames(viewer)]
 
     def frames_for(self, viewer: Viewer) -> list[bytes]:
@@ -181,10 +193,11 @@ class Portal:
     def _close(self, query: MapQuery) -> None:
         """Close a map query. Its stations no longer count as live, unless another open query covers them."""
         del self.pictures[query]
+        for series in () if self.pictures else self.positions.series.values():
+            series.publisher = None
         if MapQuery(query.quantity) in self.pictures:
             return
         remaining = [other for other in self.pictures if other.quantity == query.quantity]
         for series in self.city[query.quantity].series.values():
-            place = series.newest.latitude, series.newest.longitude
-            if query.covers(*place) and not any(other.covers(*place) for other in remaining):
+            if query.covers(*series.place) and not any(other.covers(*series.place) for other in remaining):
                 series.publisher = None

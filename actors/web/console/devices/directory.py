@@ -33,6 +33,7 @@ from cluster.language.normal import Value
 from cluster.messages.conditions import RetiredDevice
 from cluster.payloads.device_messages import READING, device_name
 from cluster.payloads.presets import HOST_STATE, LOCATION_OR_WILL
+from cluster.readings.reading import ReadingColumns
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
 T = TypeVar("T")
@@ -182,7 +183,7 @@ class Directory:
             offsets = range(first, min(first + scanning.step_rows(output, slot, first, span.next), span.next))
             batches = list(scanning.readings_in(output, slot, offsets, self.permitted, config.device_keys))
             accepted_us = max((one.time_last_us for one in unread if one.first < offsets.stop), default=0)
-            index.add(scanning.sightings_in(batches))
+            index.add(scanning.sightings_in(batches, ReadingColumns(**msgspec.structs.asdict(config.web.readings))))
             index.advance(slot, OutputPosition(offsets.stop, accepted_us))
             if rest := output.segments(slot, offsets.stop):
                 clock_s, has_more = min(clock_s, *(one.time_first_us / 1e6 for one in rest)), True

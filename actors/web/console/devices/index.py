@@ -22,11 +22,13 @@ import msgspec
 
 from actors.web.coverage import OLD_S_MIN
 from actors.web.history.index import OutputPosition
+from actors.web.portal.positions import position_in
 from actors.web.portal.series import HOUR_S
 from cluster.language.normal import Value
 from cluster.messages.conditions import RetiredDevice
 from cluster.payloads.sparkplug import BIRTH_NUMBER, edge_node_of
 from cluster.payloads.unread import KEPT_BYTES
+from cluster.readings.reading import ReadingColumns
 from cluster.wire.content import CONTENT, about_of, take_content
 from cluster.wire.origin import ORIGIN_CLUSTER
 from cluster.wire.reserved import INTERNAL
@@ -76,6 +78,15 @@ _BELOW: Final = (
 )
 
 
+class Fix(NamedTuple):
+    """A device's position. Of two, the greater is the newer."""
+
+    time_s: float
+    seen_s: float  # when its reading arrived
+    latitude: float
+    longitude: float
+
+
 class Sighting(NamedTuple):
     """A row of the output, with the last periods of BEAT_S in which its device has published."""
 
@@ -85,10 +96,11 @@ class Sighting(NamedTuple):
     attributes: dict[str, Value]
     content: str | None  # the attribute CONTENT, which encodes the original MQTT message
     beats: list[int]
+    fix: Fix | None = None
 
 
 class Device(msgspec.Struct, array_like=True):
-    """What is known of a device. Apart from `values` and `beats`, the fields describe its last reading."""
+    """What is known of a device. Apart from `values`, `beats` and `fix`, the fields describe its last reading."""
 
     name: str
     seen_s: float = 0.0  # 0 while only its availability is known; such a device is not listed
@@ -111,6 +123,7 @@ class Device(msgspec.Struct, array_like=True):
     """The time and the `bdSeq` of a Sparkplug edge node's last birth."""
     deaths: list[tuple[float, int]] = []  # the same for its last deaths, which may be read before their births
     node_ended_s: float = 0.0  # for a Sparkplug device, the `ended_s` of its edge node
+    fix: Fix | None = None
 
     @property
     def ended_s(self) -> float:
@@ -127,6 +140,13 @@ class Device(msgspec.Struct, array_like=True):
     def known_values(self) -> dict[str, Value]:
         """The last value of each attribute, from whichever reading had it, and the publisher."""
         return {name: value for name, (value, _) in self.values.items()} | {PUBLISHER: self.publisher}
+
+    def position(self, columns: ReadingColumns) -> Fix | None:
+        """Return its newest position. A record of an earlier release has only the coordinates that arrived last."""
+        pair = [self.values.get(name, (None, 0.0)) for name in (columns.latitude, columns.longitude)]
+        is_whole = self.fix is None and pair[0][1] == pair[1][1]
+        place = position_in(self.known_values, columns) if is_whole else None
+        return Fix(pair[0][1], pair[0][1], *place) if place else self.fix
 
     @property
     def last_reading(self) -> dict[str, Value]:
@@ -170,6 +190,8 @@ class Device(msgspec.Struct, array_like=True):
 
     def _add_reading(self, row: Sighting) -> None:
         self.beats = sorted({*self.beats, *row.beats})[-BEATS:]
+        if row.fix:
+            self.fix = max(self.fix or row.fix, row.fix)
         names, values, seen_s = _shown_names(tuple(row.attributes)), self.values, row.seen_s
         for name in names:
             if seen_s >= self.seen_s or name not in values or self._arrival_s(name) <= seen_s:

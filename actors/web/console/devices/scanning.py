@@ -17,8 +17,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from actors.web.console.devices.index import AVAILABILITY, BEAT_S, BEATS, NAME_CHARACTERS, Sighting
+from actors.web.console.devices.index import AVAILABILITY, BEAT_S, BEATS, NAME_CHARACTERS, Fix, Sighting
 from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in
+from actors.web.portal.positions import TrackerClocks, fix_time_s, position_in
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.language.denormalise import tree_of_normal
 from cluster.language.normal import NormalForm, Value
@@ -27,6 +28,7 @@ from cluster.output.evaluate import true_rows
 from cluster.output.reader import Log
 from cluster.output.rows import fixed
 from cluster.payloads.device_messages import FALLBACKS, READING, SPARKPLUG_TYPE, station_name
+from cluster.readings.reading import ReadingColumns
 from cluster.wire.content import CONTENT, About, about_of
 from cluster.wire.reserved import RECORD_ATTRIBUTES
 from cluster.wire.results import DERIVED_ATTRIBUTE, PUBLISHER_PREFIX
@@ -78,8 +80,8 @@ def timed_attributes(rows: pa.RecordBatch) -> Iterator[tuple[dict[str, Value], f
     return zip(attributes_in(table), (one / 1e6 for one in microseconds_in(table, "time_accepted")), strict=True)
 
 
-def sightings_in(batches: list[pa.RecordBatch]) -> Iterator[Sighting]:
-    """Yield, in order, the rows that have a device's last value of an attribute, or its last use of a topic."""
+def sightings_in(batches: list[pa.RecordBatch], readings: ReadingColumns) -> Iterator[Sighting]:
+    """Yield, in order, the rows with a device's newest position, last value of an attribute, or last use of a topic."""
     if not batches:
         return
     (rows,) = pa.Table.from_batches(batches).combine_chunks().to_batches()
@@ -88,12 +90,15 @@ def sightings_in(batches: list[pa.RecordBatch]) -> Iterator[Sighting]:
     topics = _texts(rows, "topic")
     kept = [_last_of_each_pair(devices, _numbered(topics))]
     kept.append(np.flatnonzero(pc.match_substring(topics, "/NDEATH/").fill_null(False)))  # the last may not count
+    located = np.zeros(len(rows), bool)
     for column in ATTRIBUTE_COLUMNS:  # each holds the attributes of one type
         bounds = rows[column].offsets.to_numpy()
         names = (rows[column].values if column == "nulls" else rows[column].keys)[bounds[0] : bounds[-1]]
         row_of_entry = np.repeat(np.arange(len(rows)), np.diff(bounds))
         kept.append(row_of_entry[_last_of_each_pair(devices[row_of_entry], _numbered(names))])
-    kept_rows = np.unique(np.concatenate(kept))
+        located[row_of_entry[np.asarray(pc.equal(names, readings.latitude))]] = True
+    fixes = _newest_fixes(rows, devices, np.flatnonzero(located), readings)
+    kept_rows = np.unique(np.concatenate([*kept, np.array(list(fixes), np.int64)]))
 
     # A beat is a period of BEAT_S in which a device has published. Sort the distinct pairs of device and beat, packed
     # into one integer each, so that `beats[begin:end]` are the last BEATS beats of a kept row's device.
@@ -104,10 +109,32 @@ def sightings_in(batches: list[pa.RecordBatch]) -> Iterator[Sighting]:
 
     rows = rows.take(fixed(kept_rows))
     columns = rows["device"].to_pylist(), rows["publisher"].to_pylist(), _texts(rows, CONTENT).to_pylist()
-    for (attributes, seen_s), name, publisher, content, begin, end in zip(
-        timed_attributes(rows), *columns, begins.tolist(), ends.tolist(), strict=True
+    for (attributes, seen_s), name, publisher, content, begin, end, row in zip(
+        timed_attributes(rows), *columns, begins.tolist(), ends.tolist(), kept_rows.tolist(), strict=True
     ):
-        yield Sighting(name, publisher, seen_s, attributes, content, beats[begin:end].tolist())
+        yield Sighting(name, publisher, seen_s, attributes, content, beats[begin:end].tolist(), fixes.get(row))
+
+
+def _newest_fixes(
+    rows: pa.RecordBatch, devices: _Numbers, located: _Numbers, columns: ReadingColumns
+) -> dict[int, Fix]:
+    """Return each device's newest position among the `located` rows, by the number of its row."""
+    clocks, newest = TrackerClocks(columns), dict[int, tuple[Fix, int]]()
+    newest_s = np.full(devices.max() + 1, -np.inf)
+
+    def read(chosen: _Numbers) -> None:
+        timed = timed_attributes(rows.take(fixed(chosen)))
+        for row, device, (attributes, seen_s) in zip(chosen.tolist(), devices[chosen].tolist(), timed, strict=True):
+            if place := position_in(attributes, columns):
+                fix = Fix(fix_time_s(clocks.time_s(str(device), attributes, seen_s), seen_s), seen_s, *place)
+                if device not in newest or fix >= newest[device][0]:
+                    newest[device], newest_s[device] = (fix, row), fix.time_s
+
+    # A position is not newer than its arrival, so a device's last row usually rules out all its others.
+    read(last := located[_last_of_each_pair(devices[located], np.zeros_like(located))])
+    accepted_s = rows["time_accepted"].view(pa.int64()).to_numpy()[located] / 1e6
+    read(np.setdiff1d(located[accepted_s + 1 >= newest_s[devices[located]]], last))
+    return {row: fix for fix, row in newest.values()}
 
 
 def with_devices(rows: pa.RecordBatch, keys: Sequence[str]) -> pa.RecordBatch:

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated, Final, Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
+import msgspec
 from msgspec import Meta
 
 from actors.process.priority import give_way
@@ -42,6 +43,7 @@ from cluster.messages.conditions import RetiredDevice
 from cluster.messages.documents import Document
 from cluster.payloads.reading_time import AHEAD_S
 from cluster.payloads.unread import KEPT_BYTES, format_that_reads
+from cluster.readings.reading import ReadingColumns
 from cluster.rules.subscription import read_subscription
 from cluster.users.permission import EVERYTHING_ALLOWED
 from cluster.wire.results import SEVERITIES
@@ -131,6 +133,7 @@ class DevicesScreen:
         }
         self._config, self._watch = site.config, watch
         self._not_charted = not_charted(site.config)
+        self._columns = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings))
         # One thread for each kind of long work, so that the console can never take more than two cores.
         self._writer = ThreadPoolExecutor(1, "devices", initializer=give_way)
         self._scanner = ThreadPoolExecutor(1, "charts", initializer=give_way)
@@ -368,11 +371,14 @@ class DevicesScreen:
 
     def _row(self, device: Device, search: Search, *, is_brief: bool = False) -> Document:
         """Describe a device with its last values, useful ones first. A brief row has a few, none `not_charted`."""
-        skipped = self._not_charted
+        skipped, fix, names = self._not_charted, device.position(self._columns), self._columns
+        if fix and fix.seen_s <= search.since:
+            fix = None
+        unlisted = skipped | {names.latitude, names.longitude} if fix else skipped
         shown = [
             (name in skipped, display_rank(name, value, device.values, self._config), name, value, seen_s)
             for name, (value, seen_s) in device.values.items()
-            if seen_s > search.since and not (is_brief and name in skipped)
+            if seen_s > search.since and not (is_brief and name in unlisted)
         ]
         values = [
             {"name": name, "text": _text(value), "seen_s": seen_s, "charted": not is_skipped and is_drawable(value)}
@@ -384,6 +390,7 @@ class DevicesScreen:
             "silent": device.silent_from_s < search.clock,
             "gateway": device.publisher if device.is_forwarded else None,
             "offline_s": device.ended_s if device.is_offline else None,
+            "position": fix and {"lat": fix.latitude, "lon": fix.longitude, "time_s": fix.time_s},
             "values": values,
         }
 

@@ -154,7 +154,9 @@ export function sceneOf(picture, quantity, limit, wallClock) {
     const level = levelOf(value, own);
     /** @type {Mark["place"]} */
     const place = placed ? [latitude, longitude] : null;
-    marks.push({ name, quantity: quantity.name, place, time, value, state, limit: own, level, old, row });
+    const located = row[9] ?? time;
+    const lost = placed && Math.min(time, now) - located > Math.max(2 * intervalS, OLD_S_MIN);
+    marks.push({ name, quantity: quantity.name, place, located, lost, time, value, state, limit: own, level, old, row });
   }
   /** @type {Map<State | null, number>} */
   const counts = new Map();

@@ -4,7 +4,7 @@ import { classOf, excess, isBeyond, isProportional } from "./levels.js";
 import { matching, searchField } from "./search.js";
 import { flag, severeFirst, severityOf } from "./severity.js";
 import { isCeiling } from "./summary.js";
-import { ageText, markText, say } from "./words.js";
+import { POSITION, ageText, markText, say } from "./words.js";
 /** @import { Choose, Mark, Scene } from "./types" */
 
 const PAGE = 100;
@@ -65,10 +65,12 @@ function row(mark, { quantity, now, marks }) {
   const bar = html`<span class="bar ${limit ? "limited" : ""}">
     <span class=${classOf(mark)} .style=${`width: ${100 * Math.min(1, Math.max(0, share))}%`}></span>
   </span>`;
-  const remark = mark.old ? ageText(now - mark.time) : (value ?? state) === null ? say("no-mean") : "";
+  const lost = mark.lost && !mark.old ? say("position.lost", { age: ageText(now - mark.located) }) : "";
+  const hasAge = mark.old || quantity.name === POSITION;
+  const remark = hasAge ? ageText(Math.max(1, now - mark.time)) : lost || ((value ?? state) === null ? say("no-mean") : "");
   const side = (value ?? 0) < (limit?.low ?? -Infinity) ? "below" : "above";
   return html`<bdi class="cut">${flag(severityOf([mark]))}${mark.name}</bdi>
-    ${remark || state !== null ? html`<span class="muted cut">${remark}</span>` : bar}
+    ${remark || state !== null ? html`<span class="muted ${lost ? "" : "cut"}">${remark}</span>` : bar}
     <span class="pill ${classOf(mark)}">${markText(mark)}</span>
     <span class="spoken">${quantity.unit} ${isBeyond(mark) ? say(side) : ""}</span>`;
 }

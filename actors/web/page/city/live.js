@@ -98,7 +98,8 @@ export class Live {
       if (question) this.#answer = { picture: frame.picture, question };
       for (const ask of this.#unanswered.keys()) if (ask <= frame.ask) this.#unanswered.delete(ask);
     } else if (this.#answer && frame.picture === this.#answer.picture) {
-      const { others, note } = frame.all ? frame : this.picture;
+      const { others: known, note } = frame.all ? frame : this.picture;
+      const others = frame.moved ? [...new Map([...known, ...frame.moved].map((one) => [one[0], one])).values()] : known;
       const rows = new Map(frame.all ? [] : this.picture?.rows);
       for (const row of frame.all ?? frame.new) rows.set(row[0], row);
       for (const name of frame.gone ?? []) rows.delete(name);

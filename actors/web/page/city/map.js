@@ -15,6 +15,24 @@ const LOCAL_ZOOM = 8;
 const TRAILS_MAX = 100;
 /** A shorter track, in metres, is the noise of a GPS receiver. */
 const TRACK_M_MIN = 100;
+/** If all stations are further than this from Greenwich, in degrees of longitude, the map continues across 180°. */
+const PACIFIC = 120;
+
+/** @type {(place: Place, longitude: number) => Place} Move a place by whole turns, to be nearest to a longitude. */
+const nearest = ([north, east], longitude) => [north, east + 360 * Math.round((longitude - east) / 360)];
+
+/**
+ * Return a line that takes the short way at each step, and ends near a longitude.
+ * @param {Place[]} places
+ * @param {number} [longitude]
+ */
+function shortWay(places, longitude = places.at(-1)?.[1] ?? 0) {
+  return [...places].reverse().map((place) => {
+    const moved = nearest(place, longitude);
+    longitude = moved[1];
+    return moved;
+  }).reverse();
+}
 
 export class CityMap {
   /** The `city` and `credit` fields of the outline file. */
@@ -46,6 +64,8 @@ export class CityMap {
   };
   /** @type {string | null} The selected station, once it has been brought into view. */
   #revealed = null;
+  /** @type {number | undefined} Where the selected station is drawn. */
+  #selectedLongitude;
   #map;
   #about;
   #on;
@@ -98,7 +118,10 @@ export class CityMap {
     const view = this.#map.getBounds();
     /** @type {(degrees: number, most: number) => number} */
     const edge = (degrees, most) => Number(Math.max(-most, Math.min(most, degrees)).toFixed(4));
-    return [edge(view.getSouth(), 90), edge(view.getWest(), 180), edge(view.getNorth(), 90), edge(view.getEast(), 180)];
+    // An area cannot cross 180°, so it has all longitudes if the stations do.
+    const crosses = this.#extent && (this.#extent.getWest() < -180 || this.#extent.getEast() > 180);
+    const [west, east] = crosses ? [-180, 180] : [view.getWest(), view.getEast()];
+    return [edge(view.getSouth(), 90), edge(west, 180), edge(view.getNorth(), 90), edge(east, 180)];
   }
 
   /**
@@ -124,15 +147,21 @@ export class CityMap {
         stations.push({ name, place: [latitude, longitude] });
       }
     }
+    if (stations.every(({ place }) => Math.abs(place[1]) > PACIFIC)) {
+      const middle = this.#extent?.getCenter().lng ?? stations[0]?.place[1];
+      for (const station of stations) station.place = nearest(station.place, middle);
+    }
     if (picture?.question.area) this.#automatic = false;
     this.#include(stations.map(({ place }) => place));
-    this.#select(selected, stations.find(({ name }) => name === selected)?.place, area !== null);
+    const selectedPlace = stations.find(({ name }) => name === selected)?.place;
+    this.#selectedLongitude = selectedPlace?.[1];
+    this.#select(selected, selectedPlace, area !== null);
     if (!this.#map.getSize().x) return; // the map is not on the page yet
     if (picture) this.#drawWorld(); // before that, the view is the whole world, which may not be needed
     const named = this.#trails.moving || !isAir(this.#about);
     this.markers.draw(stations, { selected, found, named });
     const trailed = this.markers.singles.length > TRAILS_MAX ? [] : this.markers.singles;
-    this.#lines.trails.setLatLngs(trailed.map(({ name }) => this.#trails.of(name)).filter(({ length }) => length > 1));
+    this.#lines.trails.setLatLngs(trailed.map(({ name, place }) => shortWay(this.#trails.of(name), place[1])).filter(({ length }) => length > 1));
   }
 
   /**
@@ -142,8 +171,9 @@ export class CityMap {
    */
   drawTrack(stored, mark) {
     const places = stored.length || !mark ? stored.map(([, ...place]) => place) : this.#trails.of(mark.name);
-    const isNewer = mark?.place && stored.length && mark.time >= stored[stored.length - 1][0];
-    const track = this.#lines.track.setLatLngs(isNewer && mark.place ? [...places, mark.place] : places).getBounds();
+    const isNewer = mark?.place && stored.length && mark.located >= stored[stored.length - 1][0];
+    const line = shortWay(isNewer && mark.place ? [...places, mark.place] : places, this.#selectedLongitude);
+    const track = this.#lines.track.setLatLngs(line).getBounds();
     if (!this.#following || !track.isValid() || track.getSouthWest().distanceTo(track.getNorthEast()) < TRACK_M_MIN) return;
     if (this.#followed && (this.#followed.equals(track) || this.#map.getBounds().pad(-0.04).contains(track))) return;
     this.#fit((this.#followed = track));
@@ -168,7 +198,7 @@ export class CityMap {
     if (!place) return;
     // Not now, because moving the map draws the page.
     requestAnimationFrame(() => {
-      if (covers(this.area, ...place)) return;
+      if (this.#map.getBounds().contains(place)) return;
       this.#fitting = !hasArea;
       this.#map.panTo(place, { animate: false });
       this.#fitting = false;

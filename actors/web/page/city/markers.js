@@ -94,6 +94,7 @@ export class Markers {
       if (!marker.getLatLng().equals(centre.place)) marker.setLatLng(centre.place);
       marker.setZIndexOffset(10_000 * (groups.length - rank)); // Leaflet adds the marker's distance from the top
       disc.className = `disc ${mark ? classOf(mark) : "other"}${name === selected ? " selected" : ""}`;
+      disc.classList.toggle("lost", Boolean(mark?.lost) && members.length === 1);
       disc.classList.toggle("faded", found !== null && layerOf(centre) > 1);
       const text = mark ? markText(mark) : "";
       disc.textContent = text.length > TEXT_MAX && mark?.state ? `${text.slice(0, TEXT_MAX - 1)}…` : text;

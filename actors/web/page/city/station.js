@@ -7,7 +7,7 @@ import { Refreshed } from "./fetching.js";
 import { classOf, levelOf, limitFor, valueOver } from "./levels.js";
 import { stateHistory } from "./states.js";
 import { limitText } from "./summary.js";
-import { boundsText, durationText, exact, markText, rounded, say, symbolOf, timeText } from "./words.js";
+import { POSITION, ageText, boundsText, durationText, exact, markText, rounded, say, symbolOf, timeText } from "./words.js";
 /** @import { Change, Choose, Mark, Place, Scene } from "./types" */
 /** @import { Point } from "./chart.js" */
 
@@ -40,16 +40,17 @@ export function stationPanel(scene, station, days, choose, redraw) {
   const { quantity, limit } = scene;
   const mark = scene.marks.find(({ name }) => name === station);
   const query = new URLSearchParams({ station, quantity: quantity.name, days: `${days}` });
-  const until = Math.ceil(Math.max(scene.now, scene.past ? -Infinity : (mark?.time ?? 0)));
+  const until = Math.ceil(Math.max(scene.now, ...(mark && !scene.past ? [mark.time, mark.located] : [])));
   remember(`${quantity.name} ${station}`, mark);
   const settling = performance.now() - seen.atMs < HISTORY_LAG_MS || stored.document?.filling;
+  const hasValues = quantity.name !== POSITION;
   if (scene.picture) {
     const version = settling ? performance.now() : 0;
-    stored.follow(`history?${query}`, version, redraw, `&until=${until}`);
+    if (hasValues) stored.follow(`history?${query}`, version, redraw, `&until=${until}`);
     // Other states and the position change without a reading of this quantity.
     tracked.follow(`track?${new URLSearchParams({ station, days: `${days}` })}`, performance.now(), redraw, `&until=${until}`);
   }
-  const isState = mark ? mark.state !== null : Boolean(stored.document?.changes);
+  const isState = !hasValues || (mark ? mark.state !== null : Boolean(stored.document?.changes));
   const points = pointsBetween(until - days * DAY_S, until);
   chart.draw(points, quantity.name, mark ? mark.limit : limit);
   /** @param {string} name */
@@ -74,20 +75,28 @@ export function stationPanel(scene, station, days, choose, redraw) {
       ${mark ? html`<span class="disc ${classOf(mark)}">${markText(mark)}</span>` : ""}
       <div>
         <h3 tabindex="-1"><bdi>${station}</bdi></h3>
-        <p class="muted">
+        <p class="muted" ?hidden=${mark && !hasValues}>
           ${symbolOf(quantity.name)} ${quantity.unit} ·
           ${mark ? `${kind} · ${timeText(mark.time, "short")}` : say("not-in-picture")}
         </p>
+        ${mark?.place ? html`<p class="muted position">${positionText(mark.place, scene.now - mark.located)}</p>` : ""}
       </div>
     </div>
-    ${tabs(say("span"), SPANS_DAYS.map((span) => [span, say(`span.${span}`)]), days, (days) => choose({ days }))}
+    ${hasValues || tracked.document?.states.length ? tabs(say("span"), SPANS_DAYS.map((span) => [span, say(`span.${span}`)]), days, (days) => choose({ days })) : ""}
     ${isState ? "" : numbers()}
-    ${statesOf(quantity.name, mark).map(([name, changes]) =>
+    ${statesOf(quantity.name, hasValues ? mark : undefined).map(([name, changes]) =>
       stateHistory(name, changes, Math.max(changes[changes.length - 1][0], mark?.old ? mark.time : until), tracked.document && download(name), redraw),
     )}
     ${mark && quantity.limits.length ? limitTable(mark, scene) : ""}
   </div>`;
 }
+
+/**
+ * @param {Place} place
+ * @param {number} ageS
+ */
+const positionText = (place, ageS) =>
+  say("position", { place: place.map((degrees) => degrees.toFixed(5)).join(", "), age: ageText(Math.max(1, ageS)) });
 
 /**
  * Return the stored changes of each state. The chosen quantity comes first, and ends with its live state.

@@ -1,7 +1,7 @@
 // The summary sentence above the map, and the colour legend.
 import { html } from "../vendor/lit-html.js";
 import { STEPS, isBeyond, isCurrent, isProportional, stateClass } from "./levels.js";
-import { boundsText, exact, nameOf, say, stateText } from "./words.js";
+import { POSITION, boundsText, exact, nameOf, say, stateText } from "./words.js";
 /** @import { Limit, Mark, Scene, State } from "./types" */
 
 /** The number of different states that the sentence and the legend name. */
@@ -32,7 +32,7 @@ export function sentence({ picture, marks, limit, quantity, states }) {
   if (!marks.length) return say(picture?.question.area ? "sentence.none-here" : "sentence.waiting");
   const total = marks.filter(isCurrent).length;
   if (!total) return say(marks.every(({ old }) => old) ? "sentence.all-old" : "sentence.no-mean");
-  if (states) {
+  if (states && quantity.name !== POSITION) {
     const counts = stateCounts(marks).map(([state, count]) => `${stateText(state)}:\u00a0${exact(count)}`);
     return [...counts.slice(0, STATES_NAMED), ...(counts.length > STATES_NAMED ? ["…"] : [])].join(" · ");
   }
@@ -83,7 +83,7 @@ export function summary(scene, alarms) {
 export function legend({ limit, quantity, marks, states }) {
   /** @type {string[][]} */
   let keys;
-  if (states) {
+  if (states && quantity.name !== POSITION) {
     keys = stateCounts(marks).slice(0, STATES_NAMED).map(([state]) => [stateClass(state, quantity.name), stateText(state)]);
   } else if (limit) {
     const steps = STEPS.map((step) => exact(step * (limit.value ?? 0)));

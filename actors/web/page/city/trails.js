@@ -18,7 +18,7 @@ export class Trails {
   update(marks) {
     const before = this.#known;
     this.#known = new Map();
-    for (const { name, place, time } of marks) {
+    for (const { name, place, located: time } of marks) {
       if (!place) continue;
       const trail = before.get(name);
       const places = trail && time >= trail.time ? trail.places : [place];

@@ -10,7 +10,7 @@ export type Change = [time: number, state: State];
 /** As `StationRow` in actors/web/portal/series.py. */
 export type Row = [
   name: string, latitude: number | null, longitude: number | null, time: number, intervalS: number,
-  value: number | State, mean8Hours: number | null, mean24Hours: number | null, groups: string[],
+  value: number | State, mean8Hours: number | null, mean24Hours: number | null, groups: string[], located: number | null,
 ];
 
 /** A lower bound, an upper bound (`value`), or both. */
@@ -73,6 +73,10 @@ export interface Mark {
   name: string;
   quantity: string;
   place: Place | null;
+  /** The time of `place`, which may come from another reading. */
+  located: number;
+  /** Whether the station still sends this quantity, but no positions. */
+  lost: boolean;
   time: number;
   value: number | null;
   state: State | null;

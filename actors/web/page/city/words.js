@@ -2,6 +2,8 @@
 import { fetchPatiently } from "./fetching.js";
 
 export const LANGUAGES = new Map([["en", "English"], ["es", "Español"]]);
+/** The map offers all stations with a position under this name, as if it were a quantity with an empty state. */
+export const POSITION = "position()";
 const SYMBOLS = new Map(
   Object.entries({ no2: "NO₂", o3: "O₃", so2: "SO₂", co: "CO", no: "NO", pm10: "PM10", pm25: "PM2.5" }),
 );
@@ -62,7 +64,7 @@ export function say(key, values = {}) {
 }
 
 /** @param {string} quantity */
-export const symbolOf = (quantity) => SYMBOLS.get(quantity) ?? quantity;
+export const symbolOf = (quantity) => SYMBOLS.get(quantity) ?? (quantity === POSITION ? nameOf(quantity) : quantity);
 
 /** @param {string} quantity */
 export const isPollutant = (quantity) => SYMBOLS.has(quantity);
@@ -103,7 +105,8 @@ export function rounded(value, quantity, limit) {
  * Return a station's value or state as text.
  * @param {import("./types").Mark} mark
  */
-export const markText = ({ value, state, limit, quantity }) => (state === null ? rounded(value, quantity, limit) : stateText(state));
+export const markText = ({ value, state, limit, quantity }) =>
+  quantity === POSITION ? "•" : state === null ? rounded(value, quantity, limit) : stateText(state);
 
 /**
  * Return "2 to 8", "≤ -18" or "≥ 2".

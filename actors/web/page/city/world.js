@@ -22,6 +22,8 @@ class Grid extends L.GridLayer {
 
 export class World {
   #countries = L.layerGroup();
+  /** The countries again, one turn to the east and to the west, for a view across 180°. */
+  #beyond = L.layerGroup();
   #grid = new Grid({ minZoom: 7 });
   #requested = false;
   #map;
@@ -47,6 +49,8 @@ export class World {
     const hasCountries = map.getContainer().classList.toggle("world", wanted && map.getZoom() < WORLD_ZOOM_MAX);
     map[wanted ? "addLayer" : "removeLayer"](this.#grid);
     map[hasCountries ? "addLayer" : "removeLayer"](this.#countries);
+    const crosses = Math.abs(map.getCenter().lng) > 120;
+    map[hasCountries && crosses ? "addLayer" : "removeLayer"](this.#beyond);
     if (hasCountries && !this.#requested) this.#load();
     return hasCountries;
   }
@@ -57,7 +61,10 @@ export class World {
     const renderer = L.svg({ pane: "world", padding: 1 });
     const countries = topojson.feature(atlas, atlas.objects.countries).features.map(({ geometry, properties }) => {
       const parts = (geometry.type === "Polygon" ? [geometry.coordinates] : geometry.coordinates).map((rings) => rings.map(ringOf));
-      this.#countries.addLayer(L.polygon(parts, { className: "country", interactive: false, renderer }));
+      for (const turn of [0, -360, 360]) {
+        const turned = parts.map((rings) => rings.map((ring) => ring.map(([north, east]) => L.latLng(north, east + turn))));
+        (turn ? this.#beyond : this.#countries).addLayer(L.polygon(turned, { className: "country", interactive: false, renderer }));
+      }
       const [mainland] = parts.map(([outer]) => outer).sort((a, b) => sizeOf(b) - sizeOf(a));
       return { name: properties?.name, mainland, size: sizeOf(mainland) };
     });

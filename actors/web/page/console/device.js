@@ -64,6 +64,9 @@ export function stateView({ silent, offline_s, gateway, alarm_count }, cutOff) {
 /** @param {string} name @param {string} text */
 export const pairView = (name, text) => html`<span><bdi>${name}</bdi> <bdi>${text}</bdi></span> `;
 
+/** @param {{lat: number, lon: number, time_s: number}} position */
+export const positionText = ({ lat, lon, time_s }) => `${lat.toFixed(5)}, ${lon.toFixed(5)} (${ago(time_s)})`;
+
 /** @param {string} name */
 function retire(name) {
   openDialog({
@@ -96,6 +99,7 @@ export function view() {
         <p class="muted">
           Last seen ${ago(one.seen_s)}, at ${clock(one.seen_s)}${one.gateway ? html`, through the gateway <bdi>${one.gateway}</bdi>` : nothing}.
           ${one.offline_s ? `It was reported offline at ${clock(one.offline_s)}.` : nothing}
+          ${one.position ? `Its last known position is ${positionText(one.position)}.` : nothing}
           ${one.interval_s ? `It usually reports ${one.interval_s > 10 ? "every" : "within"} ${period(one.interval_s)}.` : nothing}
         </p>
       </section>

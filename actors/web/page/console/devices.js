@@ -90,7 +90,7 @@ function tableView({ devices, found, page, pages, cut_off, station }) {
     <th scope="row"><a href=${link("devices", { device: one.name })}><bdi>${one.name}</bdi></a>${one.alarm_count ? badgesView(one) : nothing}</th>
     <td>${device.stateView(one, cut_off)}</td>
     <td class="number">${ago(one.seen_s)}</td>
-    <td><span class="attributes">${one.values.map((/** @type {any} */ { name, text }) => device.pairView(name, text))}</span></td>
+    <td><span class="attributes">${one.position ? device.pairView("position", device.positionText(one.position)) : nothing}${one.values.map((/** @type {any} */ { name, text }) => device.pairView(name, text))}</span></td>
   </tr>`;
   const turn = (/** @type {string} */ title, /** @type {number} */ to) =>
     html`<button ?disabled=${to < 0 || to >= pages} @click=${() => choose({ page: String(to) })}>${title}</button>`;

@@ -152,6 +152,20 @@ def test_one_sensor_with_a_wrong_clock_does_not_move_the_clock_of_the_map(wrong)
     assert clock_after(stations, "a", NOW + 1, ("city", 3), NOW + 1) == NOW + 1
 
 
+def test_a_backlog_after_a_reconnect_does_not_restart_a_live_station():
+    stations = Stations(NEEDED)
+    stations.add("a", at(NOW, 1), RUN, 3600 * NOW)
+    stations.add("a", at(NOW - 5, 2), OTHER_RUN, 3600 * NOW + 1)
+    assert shown(stations).value == 1
+
+
+def test_the_history_corrects_a_retained_reading_of_a_backlog():
+    stations = Stations(NEEDED)
+    stations.add("a", at(NOW - 5, 2), OTHER_RUN, 3600 * NOW + 1)
+    stations.fill("a", [at(NOW - 5, 2), at(NOW, 1)])
+    assert shown(stations).value == 1
+
+
 def test_wrong_clocks_that_disagree_are_no_majority():
     stations = Stations(NEEDED)
     clock_after(stations, "abcde", NOW, RUN)
