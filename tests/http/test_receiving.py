@@ -200,6 +200,7 @@ async def test_current_tests_where_each_device_is_now(tmp_path, monkeypatch):
         "no fix": [depot, {"lat": 0, "lon": 0}, {"lat": 91, "lon": 181}, {"lat": 60.2}, {"lat": None, "lon": None}],
         "backlog": [away | {"time": now - 60}, depot | {"time": now - 600}],
         "ahead": [depot | {"time": now + 1800}, away],
+        "rollover": [depot | {"time": now - 600}, away | {"time": now - 60 - 1024 * 7 * 86_400}],
         "never": [{"lat": 0, "lon": 0}],
     }
     near = "near(lat, lon, 60.17, 24.94, 500)"
@@ -216,7 +217,7 @@ async def test_current_tests_where_each_device_is_now(tmp_path, monkeypatch):
             parked = depot | {"battery": 10, "cells.0": 2}
             assert await vans(near, **source) == {"parked": parked, "no fix": depot}
             assert await vans(near, "viewer", **source) == {"parked": parked}
-        assert (await vans(f"not {near}")).keys() == {"left", "backlog", "ahead"}
+        assert (await vans(f"not {near}")).keys() == {"left", "backlog", "ahead", "rollover"}
         assert (await vans(f"{near} and battery < 20", limit=1)).keys() == {"parked"}
         assert await vans("lat < 1 or any(cells) == 9") == {}
         assert "needs per" in (await api.get("latest", 400, "boss", current="true"))["error"]

@@ -110,7 +110,9 @@ async def test_the_console_mutes_edits_tries_and_lists_zone_alarms(tmp_path):
         await acme("alarm-mute", id=depot["id"], until_s=time.time() + 600)
         assert [one["place"] for one in (await acme("alarms"))["alarms"] if one["muted_until_s"]] == ["Depot"]
         known = await until(acme, "alarms", lambda one: one["alarms"][0]["device"])
-        await acme("alarm-mute", device=known["alarms"][0]["device"], until_s=time.time() + 600)
+        device = known["alarms"][0]["device"]
+        assert (await acme("alarms", device=device))["position"] == [48.01, 11.97]  # and not the lost fix
+        await acme("alarm-mute", device=device, until_s=time.time() + 600)
         assert all(one["muted_until_s"] for one in (await acme("alarms"))["alarms"])
 
         (stored,) = (await key("conditions"))["conditions"]

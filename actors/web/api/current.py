@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from actors.web.portal.positions import TrackerClocks, fix_time_s
 from cluster.client import Notification
-from cluster.config.web import WebReadings
 from cluster.language.filter import Filter
 from cluster.language.geo import is_position
 from cluster.language.inputs import among, tree_inputs
 from cluster.language.tree import GeoPredicate, walk
-from cluster.payloads.reading_time import reading_time_s
+from cluster.readings.reading import ReadingColumns
 
 
 class _Newest(NamedTuple):
@@ -26,8 +26,8 @@ class _Newest(NamedTuple):
 class DeviceStates:
     """Collects readings in any order. `per` is the attribute that names a device."""
 
-    def __init__(self, filter: Filter, per: str, names: WebReadings) -> None:
-        self._filter, self._per, self._names = filter, per, names
+    def __init__(self, filter: Filter, per: str, names: ReadingColumns) -> None:
+        self._filter, self._per, self._clocks = filter, per, TrackerClocks(names)
         self._inputs = tree_inputs(filter.tree)
         pairs = {(one.latitude, one.longitude) for one, _ in walk(filter.tree) if isinstance(one, GeoPredicate)}
         if self._inputs & {names.latitude, names.longitude}:
@@ -39,11 +39,11 @@ class DeviceStates:
         """Each device's newest reading with each part. The part () stands for any reading."""
 
     def add(self, reading: Notification) -> None:
-        attributes, names = reading.attributes, self._names
+        attributes = reading.attributes
         if (name := attributes.get(self._per)) is None:
             return
-        time_s = reading_time_s(attributes, reading.time, name=names.time)
-        new = _Newest((min(time_s, reading.time), reading.time), reading)  # a time ahead must not hide later readings
+        time_s = self._clocks.time_s(str(name), attributes, reading.time)
+        new = _Newest((fix_time_s(time_s, reading.time), reading.time), reading)
         known = self.devices.setdefault((name, isinstance(name, bool)), {})  # True and 1 are different devices
         for part in ((), *(one for one in self._parts if _has(attributes, one))):
             if new.order >= known.get(part, new).order:

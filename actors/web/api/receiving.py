@@ -44,6 +44,7 @@ from cluster.language import F
 from cluster.language.filter import read_filter
 from cluster.language.inputs import tree_inputs
 from cluster.language.replay_clauses import NOW, Past, past_of, split_past, with_past
+from cluster.readings.reading import ReadingColumns
 from cluster.wire.results import NAME_ATTRIBUTE
 
 HEARTBEAT_S = 15.0
@@ -122,7 +123,8 @@ class Receiving:
         filter = read_filter(given.filter, caller.permission.filter_limits(self._filter_limits))
         if NAME_ATTRIBUTE in tree_inputs(filter.tree):
             raise HttpError(400, "filter", "current tests readings; a condition's retained results are always current")
-        states, found = DeviceStates(filter, given.per, self._settings.readings), []
+        columns = ReadingColumns(**msgspec.structs.asdict(self._settings.readings))
+        states, found = DeviceStates(filter, given.per, columns), []
         async for batch in _batches(client, str(F[given.per].exists()), given):
             async for one in in_turns(batch):
                 states.add(one)

@@ -42,7 +42,6 @@ from cluster.conditions.definition import per_attributes, scope_of
 from cluster.conditions.mutes import Mute, MuteLogin, MuteState, has_values
 from cluster.errors import FilterError, KittiwakeError, RefusedError, RejectedError
 from cluster.helpers.turns import in_turns
-from cluster.language.geo import is_position
 from cluster.messages import Definition
 from cluster.messages.documents import Document
 from cluster.readings.reading import ReadingColumns
@@ -119,7 +118,7 @@ class AlarmsScreen:
             lambda one: ConditionAlarms(replace(site, connect=one.connect), one.visitor, None, zones)
         )
         self._devices = devices
-        self._columns = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings))
+        self._not_measured = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings)).not_measured
         store = RecordStore(site.config, site.writing_records)
         self._acknowledgements = Acknowledgements(store, watch.answers)
         self._history = history.AlarmHistory(site.config, watch, store)
@@ -207,8 +206,7 @@ class AlarmsScreen:
         if body.device:
             mutes = [one for one in mutes if known_device and has_values(last_values, one.device)]
         readable = (one for one in definitions.values() if known_device and rule_text(one, permission))
-        pair = [last_values.get(name) for name in (self._columns.latitude, self._columns.longitude)]
-        position, zones = pair if is_position(*pair) else None, self._zones.visible(permission, is_logged_in=True)
+        position, zones = known_device and known_device.position, self._zones.visible(permission, is_logged_in=True)
         return {
             "active": active,
             "unacknowledged": unacknowledged,
@@ -300,7 +298,7 @@ class AlarmsScreen:
         async for start, attributes, key, device in in_turns(zip(starts, results, keys, devices, strict=True)):
             condition, severity = definitions.get(start.condition), _severity(start, definitions if are_active else {})
             ack = visible(records, start, scope, severity if are_active else SEVERITIES[0])
-            omitted, shows_values = (*self._columns.not_measured, *key), start.what == "entered"
+            omitted, shows_values = (*self._not_measured, *key), start.what == "entered"
             zone_rule, names = self._zones.rules.get(start.condition), {*attributes, *(device.values if device else ())}
             place = place_of(attributes, zone_rule) if start.kind == "when" else None
             omitted += tuple(names.difference(values_beside(place, zone_rule, names)))

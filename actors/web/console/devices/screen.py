@@ -109,6 +109,7 @@ DeviceAlarms = tuple[dict[str, list[DeviceAlarm]], str]
 class DeviceValues(NamedTuple):
     name: str
     values: dict[str, Value]
+    position: tuple[float, float] | None
 
 
 class _ChartKey(NamedTuple):
@@ -259,7 +260,11 @@ class DevicesScreen:
         def describe(one: Device | None) -> DeviceValues | None:
             if one is None or one.seen_s <= since_s:
                 return None
-            return DeviceValues(one.name, {name: value for name, (value, at_s) in one.values.items() if at_s > since_s})
+            values = {name: value for name, (value, at_s) in one.values.items() if at_s > since_s}
+            fix = one.position(self._columns)
+            return DeviceValues(
+                one.name, values, (fix.latitude, fix.longitude) if fix and fix.seen_s > since_s else None
+            )
 
         with contextlib.suppress(KittiwakeError, OSError):  # the Devices screen shows the reason
             if any(keys) and self._config.output.path is not None:
