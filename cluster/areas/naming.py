@@ -143,7 +143,7 @@ def _names(features: list[Feature], key: str) -> list[str]:
 def _text(value: object) -> str:
     if isinstance(value, float) and value.is_integer():  # a Shapefile's numbers come out as 7.0
         value = int(value)
-    return str(value).strip() if isinstance(value, str | int | float) else ""
+    return str(value).rstrip("\0").strip() if isinstance(value, str | int | float) else ""
 
 
 def _scalars(properties: dict[str, object], dropped: dict[str, None]) -> dict[str, Scalar]:
@@ -158,7 +158,7 @@ def _scalars(properties: dict[str, object], dropped: dict[str, None]) -> dict[st
     while len(kept) > PROPERTIES_MAX or len(msgspec.msgpack.encode(kept)) > PROPERTIES_BYTES:
         del kept[[*kept][-1] if len(kept) > PROPERTIES_MAX else max(kept, key=lambda key: len(str(kept[key])))]
     dropped |= {key: None for key in properties if key not in kept}
-    return kept
+    return dict(sorted(kept.items()))  # so that their order in the file does not change the digest
 
 
 def _listed(names: Iterable[str], most: int = 8) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import pairwise
@@ -146,7 +147,7 @@ def _degrees_problem(ring: Ring, order: str) -> str:
             continue
         if abs(x) <= 90 < abs(y) <= 180:
             return f"has the latitude {y:g}, so its coordinates seem to be swapped: {order}"
-        if abs(x) > 720 or abs(y) > 180:
+        if (abs(x) > 720 or abs(y) > 180) and math.isfinite(x + y):
             return (
                 f"has the vertex {x:.10g} {y:.10g}, so it seems to be in another projection: use WGS 84 degrees, as"
                 " `ogr2ogr -t_srs EPSG:4326 new.geojson FILE` writes them"

@@ -171,6 +171,12 @@ def test_properties_are_scalars(read):
     assert (zone.properties, len(zone.polygons)) == ({"name": "A", "kind": "port"}, 2)
 
 
+def test_the_order_in_a_file_does_not_change_the_zones():
+    features = [feature({"name": "A", "x": 1}), feature({"name": "B", "x": 2}, east=2)]
+    other = [one | {"properties": dict(reversed(one["properties"].items()))} for one in reversed(features)]
+    assert kittiwake.in_zone("a", "b", collection(*features)) == kittiwake.in_zone("a", "b", collection(*other))
+
+
 def test_inline_areas_take_markers_and_altitudes():
     for area in (collection(MARKER, feature()), "SRID=4326;POLYGON Z ((24 60 1, 25 60 1, 25 61 1, 24 60 1))"):
         assert kittiwake.as_filter(kittiwake.F.within_polygon("lat", "lon", area)).tree.area == WKT
