@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -11,10 +12,11 @@ import click
 
 from actors.commands.context import context_option, filter_in_context
 from actors.commands.failures import CommandFailure, show_filter_error
-from actors.commands.filter_argument import expand_area_files
+from actors.commands.filter_argument import expand_area_files, expand_zone_files
 from actors.commands.table_options import show_form, table_options
 from actors.commands.time_options import TimeOptions, time_options
 from actors.commands.troubles import show_troubles
+from cluster.areas.naming import box_text
 from cluster.errors import FilterError, RejectedError
 from cluster.helpers.quantities import plural
 from cluster.language import Filter
@@ -23,6 +25,7 @@ from cluster.language.counterexample import counterexample
 from cluster.language.covering import covers
 from cluster.language.fitting import Fit, Seen, fit_of
 from cluster.language.limits import DEFAULT_LIMITS
+from cluster.language.polygon import read_wkt
 from cluster.language.zones import split_zones
 from cluster.readings import FORMATS, Readings, TableOptions, open_readings
 from cluster.readings.dated import DatedReadings
@@ -33,9 +36,12 @@ from cluster.rules.needs import fit_with_rule
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.subscription import read_subscription
 
+_AREA = re.compile(r""""(?:[^"\\]|\\.)*+"|'[^']*+'|\bwithin\((?:[^"`()]|`[^`]*+`)++"([^"]++)"\)""")
+"""Matches quoted text, so that it is skipped, or `within` with its area."""
+
 
 @click.command(short_help="Check a filter or rule, and try it on a file.")
-@click.argument("filter", metavar="FILTER", callback=expand_area_files)
+@click.argument("filter", metavar="FILTER", callback=expand_zone_files)
 @click.option(
     "--covers",
     "narrow",
@@ -63,9 +69,10 @@ def check(
 ) -> None:
     """Validate FILTER against the default limits of a cluster.
 
-    Prints the filter's canonical form, its normal form (the filter matches if any one line is true), its cost, and the
-    rule after `then`, if any. If nothing in PATH matches, the attributes that are missing or hold text are listed.
-    Parts that can never work, such as an alarm that cannot end, get a warning on stderr.
+    Prints the filter's canonical form, its normal form (the filter matches if any one line is true), the bounding box
+    of each area, its cost, and the rule after `then`, if any. If nothing in PATH matches, the attributes that are
+    missing or hold text are listed. Parts that can never work, such as an alarm that cannot end, get a warning on
+    stderr.
 
     The readings get their times as in `kittiwake replay`, and a rule runs on those. Its results are printed as JSON
     lines, followed by the number of readings that the rule skipped for each reason. Periods that are open at the end of
@@ -91,6 +98,8 @@ def check(
         raise CommandFailure(show_filter_error(filter, error)) from error
     click.echo(f"filter:  {parsed.text}")
     click.echo("normal:  " + parsed.describe().replace("\n", "\n      or "))
+    for line in _area_lines(parsed.text + ("" if rule is None else rule.text)):
+        click.echo(f"area:    {line}")
     click.echo(f"cost:    {parsed.cost}")
     if rule is not None:
         click.echo(f"rule:    {rule.text}")
@@ -159,11 +168,19 @@ def _dated(source: Readings, timing: TimeOptions, rule: ParsedRule | None) -> Da
     return DatedReadings(source, times)
 
 
+def _area_lines(canonical: str) -> Iterator[str]:
+    """Describe each area in a canonical text."""
+    for wkt in dict.fromkeys(filter(None, _AREA.findall(canonical))):
+        polygons = read_wkt(wkt)
+        vertices = sum(len(ring) - 1 for polygon in polygons for ring in polygon)
+        yield f"{box_text(polygons)}; {plural(len(polygons), 'polygon')}, {vertices:,} vertices"
+
+
 def _conditions_in(config_path: str) -> list[str]:
     from actors.commands.restart_notes import defined_conditions
     from cluster.config import load_config  # needs PyYAML, which a client may lack
 
-    config = load_config(config_path, guarded=False)
+    config = load_config(config_path, guarded=False, reads_areas=False)
     return [*config.conditions, *defined_conditions(config)]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 from typing import Any
 
 import click
@@ -17,6 +18,8 @@ from actors.monitoring.text_table import table
 from cluster.errors import KittiwakeError
 from cluster.rules.hints import subscription_hints
 from cluster.wire.results import PLACES, SEVERITIES
+
+_LONG_AREA = re.compile(r'(POLYGON \([^"]{40})[^"]{80,}')
 
 
 @click.group(short_help="Define virtual sensors and alarms that the cluster runs.")
@@ -83,7 +86,8 @@ def list_conditions(config_path: str | None, as_json: bool) -> None:
         return
     rows: list[tuple[str, ...]] = [("NAME", "STATE", "KIND", "USER", "OF", "RUNS ON", "FILTER AND RULE")]
     columns = "name", "state", "kind", "user", "of", "runs_on", "text"
-    rows += [tuple(_cell((one | {"runs_on": _runs_on(one)})[key]) for key in columns) for one in conditions]
+    shown = (one | {"runs_on": _runs_on(one), "text": _LONG_AREA.sub(r"\1...", one["text"])} for one in conditions)
+    rows += [tuple(_cell(one[key]) for key in columns) for one in shown]
     click.echo(table(rows) if conditions else "no condition is defined")
     for one in conditions:
         if one.get("skipped"):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+import msgspec
+
 from cluster.coordinator.placement import Placement
 from cluster.coordinator.records import SliceRecord
 from cluster.coordinator.shared import SharedState
@@ -15,6 +17,7 @@ from cluster.messages import (
     Gone,
     Member,
     Peer,
+    Reload,
     Send,
     Serve,
     Spawn,
@@ -135,7 +138,10 @@ class Roster:
         reload, record = self._shared.stored.reload, self._shared.records[peer]
         if reload is not None and record.reload_sent != reload.version:
             record.reload_sent = reload.version
-            self._shared.out.append(Send(peer, reload))
+            # Conditions can have megabytes of zones, and arrive with `send_definitions`.
+            changes = msgspec.json.decode(reload.changes, type=dict[str, msgspec.Raw])
+            others = {key: value for key, value in changes.items() if not key.startswith("conditions.")}
+            self._shared.out.append(Send(peer, Reload(reload.version, msgspec.json.encode(others))))
 
     def send_definitions(self, peer: Peer) -> None:
         """Send the condition list to a connection point, unless this version was already sent."""

@@ -12,6 +12,8 @@ import pytest
 from cluster import FilterError, parse
 from cluster.areas.files import with_area_files
 from cluster.language.zones import split_zones, zones_of
+from cluster.testing import LocalCluster
+from tests.support.conversation import conversation
 
 RING = [[24, 60], [25, 60], [25, 61], [24, 60]]
 WKT = "POLYGON ((24 60, 25 60, 25 61, 24 60))"
@@ -192,3 +194,17 @@ def test_the_sdk_gives_the_text_of_the_command(tmp_path, caplog):
     assert ["1 Point" in message for message in caplog.messages] == [True] * 4
     with pytest.raises(FilterError, match="a path or GeoJSON, not int"):
         kittiwake.in_zone("lat", "lon", 3)
+
+
+@conversation
+async def test_a_set_that_exceeds_a_frame_is_refused_before_it_is_sent():
+    few, many = (
+        kittiwake.in_zone("lat", "lon", collection(*(feature({"text": "x" * 8000}) for _ in range(count))))
+        for count in (2, 110)
+    )
+    async with LocalCluster() as local, local.connect("ana") as client:
+        with pytest.raises(kittiwake.RefusedError, match=r"`Admin.define`, or raise client_limits.frame_bytes"):
+            await client.define("zones", "exists lat", when=many, per="van")
+        await client.define("zones", "exists lat", when=few, per="van")
+        await local.admin.define("zones", f"exists lat then when {many} per van", replace=True)
+        assert len(await local.admin.zones("zones")) == 110

@@ -69,3 +69,18 @@ def test_covering_is_answered_with_a_counterexample(wide: str, narrow: str, answ
     result = CliRunner().invoke(main, ["check", wide, "--covers", narrow], catch_exceptions=False)
     assert result.stdout.splitlines()[-1].startswith(f"covers:  {answer}")
     assert result.exit_code == (not answer.startswith("yes"))
+
+
+def test_check_describes_areas_and_zones(tmp_path: Path) -> None:
+    wkt = f"POLYGON ((24 60, {', '.join(f'25 60.{n}1' for n in range(10, 60))}, 24 60))"
+    (area := tmp_path / "yard.wkt").write_text(wkt)
+    (path := tmp_path / "a.jsonl").write_text('{"van": "a", "lat": 60.2, "lon": 24.9}\n')
+    shown = check(f"within(lat, lon, @{area})", path).stdout
+    assert "area:    latitude 60 to 60.591, longitude 24 to 25; 1 polygon, 51 vertices\n" in shown
+    assert "normal:  lat >= 60.0 and lat <= 60.591 and lon >= 24.0 and lon <= 25.0 and within(" in shown
+    assert shown.count("60.301") == 1
+    result = check(f"exists lat then when in_zone(lat, lon, @{area}) per van", path)
+    assert "1 zone, named by their ids or numbers" in result.stderr
+    assert ("entered" in result.stdout, "zones:" in result.stdout) == (True, False)
+    refused = CliRunner().invoke(main, ["sub", f"exists lat then when in_zone(lat, lon, @{area}) per van"])
+    assert "in_zone works only in a named condition" in refused.output

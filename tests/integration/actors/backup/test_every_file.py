@@ -119,7 +119,10 @@ def everything(folder):
         "lanes": {"tls": {"ca": "lanes/lanes-ca.pem", "certificate": "lanes/lanes.pem", "key": "lanes/lanes.key"}},
         "metrics": {"port": 0, "token_file": "token"},
         "mqtt": {"port": 0, "devices": {"file": "devices.csv"}, "listeners": [{"port": unused_port(), "tls": tls}]},
-        "conditions": {"yard": "exists lat then when within(lat, lon, @areas/yard.wkt#1) per van"},
+        "conditions": {
+            "yard": "exists lat then when within(lat, lon, @areas/yard.wkt#1) per van",
+            "zones": {"filter": "exists lat then when in_zone(lat, lon, @'areas/yard.wkt') per van"},
+        },
         "ngsi": {"ca": "ca.pem", "tls": tls},
         "web": {"port": 0, "ca": "ca.pem", "limits": "limits.yaml", "outline": "outline.json", "tls": tls, **login},
         "pipeline": {"to": "lake", "supervised": False, "postgres": {"url_file": "postgres.url"}},

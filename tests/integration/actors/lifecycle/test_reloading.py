@@ -32,6 +32,7 @@ from cluster.config import load_config
 from cluster.config.changes import differing
 from cluster.coordinator.machine import Coordinator
 from cluster.errors import ConfigError, KittiwakeError
+from cluster.language.zones import zones_of
 from tests.support.clients.cli import without_name
 from tests.support.conversation import conversation
 from tests.support.selection import slow
@@ -128,6 +129,47 @@ async def test_an_invalid_file_changes_nothing(path):
             with pytest.raises(KittiwakeError):
                 await broker.admin.configuration(changes)
         assert (await broker.admin.configuration())["version"] == 0
+
+
+def write_zones(path, **wests):
+    features = [
+        {"type": "Feature", "properties": {"name": name}, "geometry": {"type": "Polygon", "coordinates": [ring]}}
+        for name, west in wests.items()
+        for ring in [[[west, 60], [west + 1, 60], [west + 1, 61], [west, 61], [west, 60]]]
+    ]
+    path.write_text(json.dumps({"type": "FeatureCollection", "features": features}))
+
+
+@conversation
+async def test_a_zone_file_is_reloaded_and_a_broken_one_stops_no_other_command(path, tmp_path):
+    write_zones(zones := tmp_path / "zones.geojson", port=24, yard=26)
+    conditions = {
+        "zones": {"filter": "exists lat then when in_zone(lat, lon, @zones.geojson) per van"},
+        "yard": "exists n then when within(lat, lon, @zones.geojson#yard) per van",
+    }
+    async with serving(path, conditions=conditions) as broker, connect(broker.url) as client:
+        assert "2 zones, named by the property 'name'" in await kittiwake("config", "check", path)
+        assert "no changes" in await kittiwake("reload")
+        results = await client.subscribe("condition == 'zones' and exists zone")
+        await client.publish({"van": "a", "lat": 60.5, "lon": 24.5})
+        assert (await anext(results)).attributes["zone"] == "port"
+
+        write_zones(zones, port=24, yard=26, quay=24.2)
+        assert "in conditions.zones; `kittiwake reload` applies that" in await kittiwake("status")
+        assert "applied conditions.zones\n" in await kittiwake("reload")
+        await client.publish({"van": "a", "lat": 60.5, "lon": 24.5})
+        assert (await anext(results)).attributes["zone"] == "quay"  # the van is still in the port
+
+        assert "applies that" not in await kittiwake("status")
+        for content, message in (("{", "not valid JSON"), (None, "cannot read")):
+            zones.unlink() if content is None else zones.write_text(content)
+            for command in (("config", "check", path), ("reload", "--config", path)):
+                assert message in await kittiwake(*command, code=1)
+            assert message in await kittiwake("status", "--config", path)
+            assert "in_zone" in await kittiwake("condition", "list", "--config", path)
+        assert "running cluster's settings" in await kittiwake("backup", tmp_path / "b.zip", "--config", path)
+    await kittiwake("restore", tmp_path / "b.zip", "--directory", tmp_path / "new")
+    assert "quay" in zones_of(load_config(tmp_path / "new/broker.yaml").definition("zones").zones)
 
 
 @conversation
