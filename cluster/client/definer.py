@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from cluster.client.channel import Channel
-from cluster.client.filters import filter_text, rule_warning
+from cluster.client.filters import definition_text, rule_warning
 from cluster.client.notices import LOG
 from cluster.errors import RefusedError
 from cluster.helpers.values import ValueLike, plain_value
@@ -65,7 +65,7 @@ class DefiningClient:
             ConnectionLostError: The client has ended.
         """
         sources = [of] if isinstance(of, str) else list(of)
-        text = filter_text(filter, rule)
+        text = definition_text(filter, rule)
         frame = Define(
             0,  # `Requests` assigns the request id
             "replace" if replace else "define",

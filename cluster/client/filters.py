@@ -17,6 +17,18 @@ THEN = "then"
 
 
 def filter_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -> str:
+    """Return the text of a subscription, as `definition_text` does. It cannot have zones."""
+    text = definition_text(filter, rule)
+    if "in_zone" in text:  # checked here, because the zones can exceed a frame, which would close the connection
+        from cluster.language.zones import has_zones
+        from cluster.rules.subscription import ZONES_NEED_CONDITION
+
+        if has_zones(text):
+            raise FilterError(ZONES_NEED_CONDITION)
+    return text
+
+
+def definition_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -> str:
     """Return the text of a filter, followed by the rule and the `since` clause that the keywords in `rule` describe.
 
     A plain string is sent unchanged and validated only by the broker, so old clients can use newer filter syntax.
@@ -53,13 +65,15 @@ def _with_rule(filter: FilterLike, rule: Mapping[str, Any]) -> str:
             spelling, written = {key: value for key, value in filter.items() if key != THEN}, filter[THEN]
         text = as_filter(spelling).text
     if rule:
+        from cluster.language.zones import join_zones, split_zones
         from cluster.rules.keywords import query_of
 
         if written and rule.keys() == {"lifetime"}:
             return f"{text} {THEN} {written} {query_of(**rule).text}"
         if written:
             raise FilterError(f"the filter has a rule behind 'then' already, so {', '.join(rule)} cannot be given too")
-        written = query_of(**rule).text
+        when, zones = split_zones(rule["when"]) if isinstance(rule.get("when"), str) else ("", b"")
+        written = join_zones(query_of(**{**rule, "when": when} if zones else rule).text, zones)
     return f"{text} {THEN} {written}" if written else text
 
 

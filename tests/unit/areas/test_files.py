@@ -205,6 +205,9 @@ async def test_a_set_that_exceeds_a_frame_is_refused_before_it_is_sent():
     async with LocalCluster() as local, local.connect("ana") as client:
         with pytest.raises(kittiwake.RefusedError, match=r"`Admin.define`, or raise client_limits.frame_bytes"):
             await client.define("zones", "exists lat", when=many, per="van")
+        for zones in (few, many):
+            with pytest.raises(FilterError, match="named condition"):
+                await client.subscribe("exists lat", when=zones, per="van")
         await client.define("zones", "exists lat", when=few, per="van")
         await local.admin.define("zones", f"exists lat then when {many} per van", replace=True)
         assert len(await local.admin.zones("zones")) == 110
