@@ -51,8 +51,26 @@ RESUME_S = 1.0
 
 Ray then restarts the process, and the delay gives the coordinator's port time to become free.
 """
+_ARGUMENT_BYTES, _ARGUMENTS_BYTES = 96_000, 10_000_000
+"""Just below the sizes up to which Ray keeps one argument, and all arguments together, with the actor's record."""
 
 log = logging.getLogger("kittiwake")
+
+
+def coordinator_arguments(config: bytes, *others: object) -> tuple[object, ...]:
+    """Return the arguments of a CoordinatorActor, with a large configuration in parts.
+
+    Ray moves a large argument to its object store, and deletes it there before a restart needs it. A configuration is
+    that large if it has zones or a device table.
+    """
+    if len(config) > _ARGUMENTS_BYTES:
+        log.warning(
+            "the settings have %s bytes, so Ray may fail to restart a crashed coordinator; define the largest sets of"
+            " zones with `kittiwake condition define` instead",
+            f"{len(config):,}",
+        )
+    first, *rest = (config[at : at + _ARGUMENT_BYTES] for at in range(0, len(config), _ARGUMENT_BYTES))
+    return first, *others, RELEASE, *rest
 
 
 def _succession_for(config: Config, secret: bytes, own: Candidate) -> Succession:
@@ -88,6 +106,7 @@ class CoordinatorActor:
         own: Whether Ray was started only for this cluster.
         policy: The scaling policy as JSON, or None for no autoscaler.
         release: The release of the launcher. A process of another release never becomes active.
+        rest: The rest of `config`; see `coordinator_arguments`.
     """
 
     def __init__(
@@ -98,8 +117,9 @@ class CoordinatorActor:
         own: bool,
         policy: bytes | None = None,
         release: str = RELEASE,
+        *rest: bytes,
     ) -> None:
-        self._release = release
+        self._release, config = release, b"".join((config, *rest))
         self._arguments = config, secret, host, own, policy
         self._settings = config_from(msgspec.json.decode(config))
         start_logging(self._settings.log, "coordinator")
@@ -210,7 +230,7 @@ class CoordinatorActor:
         options = actor_options(name, self._settings, is_private_ray, max_restarts=-1, near=node, on=only)
         if not reserves_cpu:
             options["num_cpus"] = 0
-        return actor_class(CoordinatorActor).options(**options).remote(*self._arguments, RELEASE)
+        return actor_class(CoordinatorActor).options(**options).remote(*coordinator_arguments(*self._arguments))
 
     async def stands_by(self) -> int:
         """Wait until this standby is ready, and return its pid, or 0 if it cannot take over from its node."""

@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from actors.clients.admin_client import admin_of, read_status
-from actors.process.release import RELEASE
 from actors.startup import interrupting
 from actors.startup.addresses import client_addresses, member_addresses
 from actors.startup.local_ray import LOOPBACK, LocalRay, UnsuitableRay, init_interruptibly
@@ -359,7 +358,7 @@ async def start_cluster(
         users: None if the users are in the store.
         replacement: Names a running cluster, which is stopped once the new processes are ready.
     """
-    from actors.coordinator_actor import CoordinatorActor
+    from actors.coordinator_actor import CoordinatorActor, coordinator_arguments
     from actors.slice_actor import SliceActor
     from actors.supervision.node_watch import reachable_node
     from actors.supervision.processes import actor_options, list_nodes
@@ -382,7 +381,7 @@ async def start_cluster(
             near, *planned = await plan_processes(config)
         options = actor_options(COORDINATOR, config, is_local_ray, max_restarts=-1, near=near)
         encoded = None if policy is None else msgspec.json.encode(portable(policy))
-        arguments = (msgspec.json.encode(config), secret, host, is_local_ray, encoded, RELEASE)
+        arguments = coordinator_arguments(msgspec.json.encode(config), secret, host, is_local_ray, encoded)
         coordinator = ray.remote(CoordinatorActor).options(**options).remote(*arguments)
         actors.append(coordinator)
         if is_local_ray:

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from ray.actor import ActorClass
 
-from actors.coordinator_actor import CoordinatorActor
+from actors.coordinator_actor import CoordinatorActor, coordinator_arguments
 from actors.supervision.processes import without_former_nodes
 from cluster.config import Config
 
@@ -59,6 +59,14 @@ def test_of_two_nodes_with_one_address_and_port_only_the_newer_counts():
 
 def test_starting_processes_adds_no_actor_classes_to_ray(monkeypatch):
     monkeypatch.setattr(ActorClass, "_remote", lambda self, *_, **__: self)
-    coordinator = SimpleNamespace(_settings=Config(), _arguments=(None, None, None, True, None))
+    coordinator = SimpleNamespace(_settings=Config(), _arguments=(b"{}", None, None, True, None))
     for make, arguments in ((CoordinatorActor._make_process, ("",)), (CoordinatorActor._make_standby, ("", True))):
         assert make(coordinator, "first", *arguments) is make(coordinator, "second", *arguments)
+
+
+def test_no_argument_of_a_coordinator_goes_to_the_object_store():
+    config = bytes(range(256)) * 1000
+    first, _, _, _, _, _, *rest = coordinator_arguments(config, b"secret", None, True, None)
+    assert b"".join((first, *rest)) == config
+    assert max(map(len, (first, *rest))) < 100 << 10
+    assert len(coordinator_arguments(b"{}", b"secret", None, True, None)) == 6  # as other releases expect
