@@ -32,8 +32,10 @@ from actors.storage.start_check import check_copies, database_records
 from actors.storage.store import AUTOSCALER_FILE
 from actors.storage.stored_users import WEB_SECRET
 from actors.uplink import outbox_file
+from cluster.areas.files import with_zone_file
 from cluster.config import USERS_FILE, Config, load_config, read_yaml
 from cluster.config.pipeline import ERASED
+from cluster.config.sections import ChainedCondition
 from cluster.errors import ConfigError
 from cluster.helpers.files import sync_file, sync_folder
 
@@ -91,7 +93,7 @@ def _check_target(file: Path, replaces: bool) -> None:
 def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, folder: Path, with_output: bool) -> None:
     notes: list[str] = []
     referenced = ReferencedFiles(archive, notes)
-    text = _config_text(config, config_path, notes)
+    text = _config_text(config, config_path, folder, notes)
     archive.add(CONFIG_FILE, [referenced.config_text(text, (config_path or Path(CONFIG_FILE)).absolute())])
     output = None
     if config.output.path is not None and with_output:
@@ -153,7 +155,7 @@ def _add_erasures(archive: ArchiveWriter, config: Config, notes: list[str]) -> N
         archive.add(f"{LAKE_FOLDER}/{ERASED}/{name}", [content])
 
 
-def _config_text(config: Config, path: Path | None, notes: list[str]) -> bytes:
+def _config_text(config: Config, path: Path | None, folder: Path, notes: list[str]) -> bytes:
     if path is not None:
         try:
             if read_yaml(path) is None:
@@ -163,7 +165,15 @@ def _config_text(config: Config, path: Path | None, notes: list[str]) -> bytes:
         except ConfigError as error:
             notes.append(f"{CONFIG_FILE} has the running cluster's settings, without an uplink's, because: {error}")
             config = running.config if (running := running_at(config.directory)) else config  # it has the zones
-    return _generated(config)
+    conditions = {name: _with_zone_file(one, folder) for name, one in config.conditions.items()}
+    return _generated(msgspec.structs.replace(config, conditions=conditions))
+
+
+def _with_zone_file(condition: str | ChainedCondition, folder: Path) -> str | ChainedCondition:
+    """Move a condition's zones to a file in `folder`, because they can exceed the size of a configuration file."""
+    if isinstance(condition, ChainedCondition):
+        return msgspec.structs.replace(condition, filter=with_zone_file(condition.filter, folder))
+    return with_zone_file(condition, folder)
 
 
 def _generated(config: Config) -> bytes:

@@ -8,10 +8,13 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import msgspec
+
 from cluster.areas.features import Remark, read_features
-from cluster.areas.naming import area_in, zones_in
+from cluster.areas.naming import OWN_ID, area_in, zones_in
 from cluster.errors import FilterError
-from cluster.language.zones import zones_literal
+from cluster.language.zones import split_zones, zones_literal, zones_of
+from cluster.rules.subscription import ZONES_NEED_CONDITION
 
 # Matches quoted text, so that an @ inside it is skipped, a call's start, or a last argument @"FILE", @'FILE' or @FILE.
 _TOKEN = re.compile(
@@ -67,7 +70,7 @@ def with_area_files(text: str, folder: Path = Path(), remark: Remark | None = No
 
     def replacement(file: AreaFile) -> str:
         if file.has_zones and not takes_zones:
-            raise FilterError("in_zone works only in a named condition: define one, and subscribe to its results")
+            raise FilterError(ZONES_NEED_CONDITION)
         literal, remarks = read_literal(file, checks_shapes=remark is not None)
         if remark is not None:
             for line in remarks:
@@ -75,6 +78,21 @@ def with_area_files(text: str, folder: Path = Path(), remark: Remark | None = No
         return literal
 
     return with_arguments(text, folder, replacement)
+
+
+def with_zone_file(text: str, folder: Path) -> str:
+    """Write the zones of a text, if any, to a GeoJSON file in `folder`, and return the text with `@FILE` again."""
+    text, packed = split_zones(text)
+    if not packed:
+        return text
+    zones = zones_of(packed)
+    features = [
+        {"type": "Feature", "id": name, "properties": rest, "geometry": {"type": "MultiPolygon", "coordinates": shapes}}
+        for name, rest, shapes in zones
+    ]
+    file = AreaFile(folder.absolute() / f"zones-{zones.digest[:8]}.geojson", OWN_ID, has_zones=True)
+    file.path.write_bytes(msgspec.json.encode({"type": "FeatureCollection", "features": features}))
+    return text.replace(f'"{zones.digest}"', file.argument(str(file.path)), 1)
 
 
 def read_literal(

@@ -22,6 +22,8 @@ _NAMES = (
     *("nume", "nama", "bezeichnung", "название", "名称", "名前", "title", "label"),
 )
 """The usual properties for a name, best first."""
+OWN_ID = "."
+"""In place of a property, it makes the features' own ids the names."""
 _IDS = ("id", "fid", "objectid")
 _WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
 
@@ -76,7 +78,7 @@ def zones_in(file: FeatureFile, choice: str, remark: Remark, *, checks_shapes: b
         name, feature, problem = odd[0]
         others = f" (likewise {_listed(one[0] for one in odd[1:])})" if odd[1:] else ""
         remark(f"used as it is, though invalid: {_title(file, name, feature)}{problem}{others}")
-    if not key and (usable := _unique(file.features, _keys(file.features))):
+    if not key and not choice and (usable := _unique(file.features, _keys(file.features))):
         remark(f"no property is a usual name; choose one of {_listed(usable)} by adding #PROPERTY to the file")
     named = f"the property {key!r}" if key else "their ids or numbers"
     box = box_text(polygon for _, feature in features for polygon in feature.polygons)
@@ -123,6 +125,8 @@ def _unique(features: list[Feature], keys: list[str]) -> list[str]:
 
 
 def _chosen_property(features: list[Feature], choice: str) -> str:
+    if choice == OWN_ID:
+        return ""
     keys = _keys(features)
     if found := [choice] if choice in keys else [key for key in keys if key.casefold() == choice.casefold()]:
         return found[0]

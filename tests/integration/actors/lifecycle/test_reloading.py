@@ -26,13 +26,13 @@ from actors.edge.site import LocalUplink
 from actors.lifecycle import reloading as module
 from actors.sinks.supervisor import running_sinks
 from actors.startup.local_ray import UnsuitableRay
+from actors.startup.run_files import read_run_file
 from actors.storage.store import CoordinatorStore, store_path
 from cluster import connect
 from cluster.config import load_config
 from cluster.config.changes import differing
 from cluster.coordinator.machine import Coordinator
 from cluster.errors import ConfigError, KittiwakeError
-from cluster.language.zones import zones_of
 from tests.support.clients.cli import without_name
 from tests.support.conversation import conversation
 from tests.support.selection import slow
@@ -161,6 +161,8 @@ async def test_a_zone_file_is_reloaded_and_a_broken_one_stops_no_other_command(p
         assert (await anext(results)).attributes["zone"] == "quay"  # the van is still in the port
 
         assert "applies that" not in await kittiwake("status")
+        reloaded = (await broker.admin.zones("zones")).packed
+        await until(lambda: read_run_file(broker.config).file.version)
         for content, message in (("{", "not valid JSON"), (None, "cannot read")):
             zones.unlink() if content is None else zones.write_text(content)
             for command in (("config", "check", path), ("reload", "--config", path)):
@@ -169,7 +171,8 @@ async def test_a_zone_file_is_reloaded_and_a_broken_one_stops_no_other_command(p
             assert "in_zone" in await kittiwake("condition", "list", "--config", path)
         assert "running cluster's settings" in await kittiwake("backup", tmp_path / "b.zip", "--config", path)
     await kittiwake("restore", tmp_path / "b.zip", "--directory", tmp_path / "new")
-    assert "quay" in zones_of(load_config(tmp_path / "new/broker.yaml").definition("zones").zones)
+    assert "in_zone(lat, lon, @" in (restored := tmp_path / "new/broker.yaml").read_text()
+    assert load_config(restored).definition("zones").zones == reloaded
 
 
 @conversation
