@@ -597,7 +597,8 @@ class OutputWriter:
         tidying.step(self._retention_time_s())
         if self._leases is not None:
             self._leases.renew()
-            self._leases.answer_probe()
+            if not self._has_store:  # a second cluster with another store is refused without a probe
+                self._leases.answer_probe()
         if tidying.held_bytes and not was_held:
             log.warning("matched output of slot %d: expired rows are kept: %s", self._writer.slot, tidying.held_reason)
         if (expired := tidying.first_expired) and not has_expired:
