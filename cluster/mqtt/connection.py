@@ -78,6 +78,7 @@ from cluster.wire.frames import (
     Ping,
     Pong,
     Refused,
+    Relocate,
     ServerFrame,
     Skipped,
     Subscribe,
@@ -394,6 +395,9 @@ class MqttConnection:
     def handle_frame(self, frame: ServerFrame) -> None:
         """Handle a frame from the connection point."""
         if self.link.is_over:
+            return
+        if type(frame) is Relocate:
+            self._exchanges.unsent_from = frame.unsent_from
             return
         self._direct_encoder = None
         # While a resumed session's subscriptions are being parsed, the client has no CONNACK yet, and its notifications

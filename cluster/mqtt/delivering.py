@@ -216,7 +216,8 @@ class Delivering:
         packets = {}
         for name, matching in self._group_receivers(publisher, topic, numbers, position).items():
             qos = min(content.qos, max(one.options.qos for one in matching))
-            if flags & REDELIVERED and not qos and not self._exchanges.has_begun(position, name):
+            is_unsent = 0 < self._exchanges.unsent_from <= position
+            if flags & REDELIVERED and not (qos or is_unsent or self._exchanges.has_begun(position, name)):
                 if _SKIPPED not in self._link.to_log:
                     self._link.log(*_SKIPPED)
                 continue

@@ -83,7 +83,7 @@ class Exchanges:
     __slots__ = (
         "_awaiting_disk", "_consumed", "_delivered", "_ids_to_free", "_in_flight", "_last_id", "_link", "_queued",
         "_resumed_ids", "_sent", "_unstored", "_window_log_ms", "aliases", "continued", "in_flight_max",
-        "is_persistent", "is_socket_full",
+        "is_persistent", "is_socket_full", "unsent_from",
     )  # fmt: skip
 
     def __init__(self, link: MqttLink) -> None:
@@ -115,6 +115,11 @@ class Exchanges:
         self._last_id = 0
         self.continued: set[int] = NO_SET
         """The positions whose exchanges have outlasted a move of the session. Their redelivery is skipped."""
+        self.unsent_from = 0
+        """The first position that was still unsent when the session last moved, or 0.
+
+        If the former home crashes during the move, it flags these as redelivered, which would skip those with QoS 0.
+        """
 
     @property
     def awaits_broker(self) -> bool:

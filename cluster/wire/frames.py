@@ -1162,6 +1162,8 @@ class Relocate(Frame, frozen=True, array_like=True, tag=98, gc=False):
 
     slot: int
     session: bytes = b""
+    unsent_from: int = 0
+    """For a persistent session, the first queue position that no connection can have received; otherwise 0."""
 
 
 class Outdated(Frame, frozen=True, array_like=True, tag=99, gc=False):

@@ -145,6 +145,11 @@ class DeliveryProgress:
     def has_had_connection(self) -> bool:
         return self._connection > 0
 
+    @property
+    def unsent_from(self) -> int:
+        """The first position that cannot have been sent."""
+        return max(self.sent, self.inherited_upto) + 1
+
     def attach(self, window: int) -> None:
         """Start a connection, on which all unacknowledged notifications will be sent."""
         self.window = window
@@ -284,7 +289,7 @@ class DeliveryProgress:
     # Acknowledgements and retries -------------------------------------------------------------------------------------
 
     def may_have_sent(self, position: int) -> bool:
-        return position <= self.sent or position <= self.inherited_upto
+        return position < self.unsent_from
 
     def may_be_at_client(self, position: int) -> bool:
         """Return whether the client may already have received this notification."""

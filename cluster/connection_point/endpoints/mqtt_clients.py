@@ -290,6 +290,7 @@ class MqttEndpoint(SocketEndpoint):
 
     def _translate(self, frame: ServerFrame) -> None:
         if type(frame) is Relocate:
+            self._protocol.handle_frame(frame)
             self._relocate(frame.slot, frame.session)
             return
         self._link.now_us = self._owner.clock.time_us

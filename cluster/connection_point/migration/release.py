@@ -123,9 +123,10 @@ class ConnectionRelease:
         if session.durable is None:
             self._counters["clients_moved"] += 1
         self._intake.report_acknowledged(session)
+        unsent_from = 0 if session.durable is None else session.durable.progress.unsent_from
         connection.is_relocating = True
         self._connections.remove(connection, "moved", f"continues at connection point {slot}")
-        connection.endpoint.send(Relocate(slot, state))
+        connection.endpoint.send(Relocate(slot, state, unsent_from))
         return will
 
     def disconnect(self, connection: Connection) -> None:

@@ -20,13 +20,17 @@ from cluster.messages import (
     EXIT_POINT,
     MATCHER,
     Acknowledge,
+    ClientConnected,
+    ClientPassable,
     Commit,
+    PassClient,
     Peer,
     Publications,
     Relay,
     WritesWait,
 )
 from cluster.mqtt import receipts
+from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import (
     PubackPacket,
     PublishPacket,
@@ -37,6 +41,7 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.mqtt.reasons import Reason
+from tests.support.cluster.crashes import crash_peer
 from tests.support.mqtt.site import PERSISTENT, Site
 
 FIRST, SECOND = Peer(CONNECTION_POINT, 0), Peer(CONNECTION_POINT, 1)
@@ -123,6 +128,28 @@ def test_a_crash_loses_a_message_with_qos_0():
     screen = site.device("screen", slot=1, **PERSISTENT)
     site.device("sensor", slot=1).say(message(2, qos=0))
     assert numbers(screen) == [2]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_crash_loses_no_message_with_qos_0_that_a_move_has_held_back(seed):
+    site, passed = Site(seed), []
+    assembly, sensor, screen = site.assembly, site.device("sensor"), site.device("screen", "t", slot=1, **PERSISTENT)
+    assembly.feed(SECOND, ClientPassable(screen.socket[1]))
+    assembly.instruct = lambda _, given: passed.extend(one for one in given if isinstance(one, PassClient)) or given
+    donor = assembly.roles[SECOND].machine.parts
+    (session,) = donor.table.sessions.values()
+    donor.client_moves.move([session], 0, "")
+    count = 0
+    while not passed:
+        if site.rng.random() < 0.1 and count < 200:
+            sensor.up.append(encode(message(count := count + 1), 5))
+        site.step()
+    screen.socket = FIRST, 900
+    crash_peer(assembly, SECOND, lambda _: 0)  # before the disk has recorded the end of the connection
+    assembly.feed(FIRST, ClientConnected(900, protocol="mqtt", state=passed[0].state))
+    site.wait(3)
+    sensor.say(message(count + 1))
+    assert numbers(screen) == [*range(1, count + 2)]
 
 
 def test_a_crash_loses_client_events():
