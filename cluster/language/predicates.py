@@ -45,14 +45,17 @@ _TESTED = {
 
 
 def predicate_test(tree: Predicate) -> Callable[[Mapping[str, object]], bool | None]:
-    """Return `truth_of` for one predicate. The result holds the predicate's area, so that it is parsed only once."""
+    """Return `truth_of` for one predicate. The result holds its area or pattern, which a cache might evict."""
+    if isinstance(tree, StringMatch):
+        name, test = tree.attribute, string_test(tree.operator, tree.text)
+        return lambda attributes: test(text) if type(text := attributes.get(name)) is str else None
     if isinstance(tree, WithinPolygon):
-        return partial(truth_of, tree, _held=area_of(tree.area))
+        return partial(truth_of, tree, area=area_of(tree.area))
     return partial(truth_of, tree)
 
 
-def truth_of(tree: Predicate, attributes: Mapping[str, object], _held: Area | None = None) -> bool | None:
-    """Return True, False, or None for unknown."""
+def truth_of(tree: Predicate, attributes: Mapping[str, object], area: Area | None = None) -> bool | None:
+    """Return True, False, or None for unknown. `area` is the predicate's own, if the caller holds it."""
     if isinstance(tree, Comparison):
         value = attributes.get(tree.attribute, _NOTHING)
         return COMPARE[tree.operator](value, tree.value) if kind_of(value) == kind_of(tree.value) else None
@@ -77,7 +80,7 @@ def truth_of(tree: Predicate, attributes: Mapping[str, object], _held: Area | No
         return None
     assert isinstance(latitude, int | float)
     assert isinstance(longitude, int | float)
-    return is_inside(tree, latitude, longitude)
+    return is_inside(tree, latitude, longitude) if area is None else area.covers(latitude, longitude)
 
 
 def is_inside(tree: GeoPredicate, latitude: float, longitude: float) -> bool:

@@ -2,7 +2,7 @@
 
 A record is (key, part, bytes). The first byte of the key is the record type:
 
-    HEAD      the rule's text, clock and result count
+    HEAD      the rule's text or its digest, clock and result count
     ROW       part 0 is a snapshot of one key's state; parts 1, 2, ... log the inputs applied since
     CLOCK     one key's event time, for a rule with `at`
     TIMELINE  the timeline of one key with forwarded readings

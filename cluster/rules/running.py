@@ -44,7 +44,7 @@ from cluster.rules.needs import ValueCheck, alarms_on_absence, key_needs, unfit_
 from cluster.rules.outages import Outages
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.rows import RuleBudget, RuleInput, RuleLimits, RuleResult, decode_attributes, size_of
-from cluster.rules.saved_state import FORMAT, SavedRuleState, decode_state, replay_steps
+from cluster.rules.saved_state import FORMAT, SavedRuleState, decode_state, query_of, replay_steps
 from cluster.rules.side_messages import SideMessages
 from cluster.rules.silence import WatchedRow, eviction_of
 from cluster.rules.skips import REASONS, clears_retained, value_text
@@ -84,7 +84,9 @@ class RunningRule:
         zones: bytes = b"",
     ) -> None:
         self.parsed = parsed
-        self._text = parsed.text  # every commit needs it, and it takes long to build
+        self.text = parsed.text
+        """The canonical text, which takes long to build."""
+        self._query = query_of(self.text)
         self.limits = limits or RuleLimits()
         self.emitted = 0
         """Number of results emitted so far, which is also the latest result's sequence number."""
@@ -126,7 +128,7 @@ class RunningRule:
 
     def _reset(self) -> None:
         self.close()
-        self.table.charge(RULE_SIZE + CHARACTER_SIZE * len(self._text) + (self.zones.size if self.zones else 0))
+        self.table.charge(RULE_SIZE + CHARACTER_SIZE * len(self.text) + (self.zones.size if self.zones else 0))
 
     @property
     def zones(self) -> Zones | None:
@@ -707,7 +709,7 @@ class RunningRule:
         *earlier, latest = self._outages.spans or [(0, 0)]
         return SavedRuleState(
             format=FORMAT,
-            query=self._text,
+            query=self._query,
             told=self.emitted,
             clock_us=self.clock_us,
             is_full=self.table.is_full,
@@ -770,7 +772,7 @@ class RunningRule:
         Raises:
             ValueError: The state belongs to a different rule, or has an unknown format.
         """
-        if not 1 <= state.format <= FORMAT or state.query != self.parsed.text:
+        if not 1 <= state.format <= FORMAT or state.query not in (self._query, self.text):
             raise ValueError("the state is of another query or format")
         self._set_outages(state.outages)
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from hashlib import sha256
 
 import msgspec
 
@@ -17,15 +18,16 @@ from cluster.rules.table import AnyRow, RowStep
 
 FORMAT = 6
 """The format of stored rule state. In format 1, all keys of a rule with `at` shared one clock. Format 2 had only the
-latest outage, format 3 no timelines, format 4 no gateways, and format 5 no zones.
+latest outage, format 3 no timelines, format 4 no gateways, and format 5 no zones and no digest in `query`.
 """
+QUERY_CHARACTERS = 1024
 
 
 class SavedRuleState(msgspec.Struct, array_like=True):
     """A `RunningRule` as it is stored. Fields are stored by position, so a new one goes last and needs a default."""
 
     format: int
-    query: str  # the rule's canonical text; only the same rule may load this state
+    query: str  # `query_of` the rule, or its canonical text; only the same rule may load this state
     told: int  # the number of results emitted so far
     clock_us: int  # the rule time (see `running.py`) up to which all timers have fired
     is_full: bool  # whether the rule is refusing new keys, and has reported that
@@ -54,6 +56,11 @@ class SavedRuleState(msgspec.Struct, array_like=True):
 
 
 decode_state = msgspec.msgpack.Decoder(SavedRuleState).decode
+
+
+def query_of(text: str) -> str:
+    """Return a rule's text, or its digest if it is long. Every commit writes this, and an area can have 120 kB."""
+    return text if len(text) <= QUERY_CHARACTERS else sha256(text.encode(errors="surrogatepass")).hexdigest()
 
 
 def replay_steps(rule: RuleType, outages: Outages, state: SavedRuleState, steps: Mapping[Key, list[RowStep]]) -> None:

@@ -5,6 +5,7 @@ import pytest
 from cluster.errors import FilterError
 from cluster.language import parse, polygon
 from cluster.rules.parser import parse_rule
+from cluster.rules.records import RuleRecorder
 from cluster.rules.rows import decode_attributes
 from cluster.rules.running import RunningRule
 from tests.support.rules.replay import arrival_of, numbers, play
@@ -90,3 +91,25 @@ def test_a_rule_parses_its_area_once_however_many_rules_there_are(monkeypatch, i
     monkeypatch.delattr(polygon, "IndexedRing")
     monkeypatch.delattr("cluster.language.variables._CONSTRUCTORS")
     assert all(rule.take(arrival_of(1, 0, IN_YARD), IN_YARD, 0) for rule in rules)
+
+
+def test_a_rule_holds_its_pattern_too(monkeypatch):
+    rule = RunningRule(parse_rule("when van like 'v_n%' per all"), 0)
+    monkeypatch.delattr("cluster.language.predicates.string_test")
+    assert rule.take(arrival_of(0, 0, {"van": "van"}), {"van": "van"}, 0)
+
+
+def test_a_commit_does_not_write_a_long_area():
+    def rule_with(west):
+        edge = ", ".join(f"{10 + number / 1000} 10" for number in range(1, 1000))
+        area = f"POLYGON (({west} 10, {edge}, 11 11, 10 11, {west} 10))"
+        return RunningRule(parse_rule(f'when within(lat, lon, "{area}") per all'), 0)
+
+    rule, restored = rule_with(10), rule_with(10)
+    rule.take(arrival_of(0, 0, IN_YARD), IN_YARD, 0)
+    _, records = RuleRecorder(rule).take()
+    assert sum(len(data) for _, _, data in records) < 500
+    RuleRecorder(restored).read(records)
+    assert [one.what for one in restored.current()] == ["entered"]
+    with pytest.raises(ValueError, match="another query"):
+        RuleRecorder(rule_with(9)).read(records)
