@@ -13,11 +13,13 @@ import functools
 import logging
 import re
 import sqlite3
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from actors.storage.checked_database import CheckedDatabase
 from actors.storage.checksums import (
+    ROWS_PER_STATEMENT,
     Findings,
     Layout,
     Row,
@@ -87,6 +89,8 @@ CREATE TABLE IF NOT EXISTS withdrawals (
     PRIMARY KEY (publisher, instance, sequence)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS births (key BLOB NOT NULL PRIMARY KEY, record BLOB NOT NULL);
 """
+
+_IN_LIST = f"IN ({', '.join('?' * ROWS_PER_STATEMENT)})"
 
 PutRows = Callable[[sqlite3.Connection, Table, Sequence[Row]], None]
 
@@ -175,7 +179,7 @@ def _used_in(database: sqlite3.Connection) -> dict[Table, int]:
 
 def _apply(database: sqlite3.Connection, changes: TableChanges, put_rows: PutRows) -> None:
     for table, condition, rows in changes.deletions():
-        database.executemany(_delete(table, condition), rows)
+        _delete(database, table, condition, rows)
     for table, rows in changes.rows.items():
         put_rows(database, table, rows)
 
@@ -290,5 +294,24 @@ class SessionFiles:
 
 
 @functools.cache
-def _delete(table: Table, condition: Condition) -> str:
+def _delete_sql(table: Table, condition: Condition) -> str:
     return f"DELETE FROM {table.name} WHERE {' AND '.join(f'{column} {operator} ?' for column, operator in condition)}"
+
+
+def _delete(database: sqlite3.Connection, table: Table, condition: Condition, rows: list[Row]) -> None:
+    """Delete rows that differ only in their last column together, because each statement waits for the GIL."""
+    sql = _delete_sql(table, condition)
+    if condition[-1][1] != "=":
+        database.executemany(sql, rows)
+        return
+    by_prefix = defaultdict(list)
+    for row in rows:
+        by_prefix[row[:-1]].append(row[-1])
+    for prefix, values in by_prefix.items():
+        for first in range(0, len(values), ROWS_PER_STATEMENT):
+            some = values[first : first + ROWS_PER_STATEMENT]
+            if len(some) == 1:
+                database.execute(sql, (*prefix, *some))
+            else:  # padded with nulls, which equal nothing, so that one prepared statement serves all counts
+                nulls = [None] * (ROWS_PER_STATEMENT - len(some))
+                database.execute(sql.removesuffix("= ?") + _IN_LIST, (*prefix, *some, *nulls))

@@ -246,3 +246,11 @@ def test_upserts_name_their_columns_as_sqlite_before_3_35_requires(tmp_path):
     upserts = [statement for statement in statements if "ON CONFLICT" in statement]
     assert len(set(upserts)) == 3
     assert all("ON CONFLICT (" in statement for statement in upserts)
+
+
+def test_many_retained_messages_of_one_publisher_are_deleted_together(tmp_path: Path) -> None:
+    store, keys = opened(tmp_path), [(publisher, 1, sequence) for publisher in "ab" for sequence in range(200)]
+    store.write([SaveRetained(*key, 1, None, True, b"x", repr(key), 1) for key in keys])
+    store.write([RemoveRetained(*key) for key in keys[5 : 200 + 1]])
+    assert sorted(one[:3] for one in store.read().retained) == keys[:5] + keys[200 + 1 :]
+    store.close()
