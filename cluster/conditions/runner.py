@@ -60,6 +60,15 @@ def generation_of(instance: int) -> int:
     return instance >> TIME_BITS
 
 
+class PublishResults(frames.Publish, frozen=True):
+    """Results that are all retained, or all not. It is never encoded, so no client can send it.
+
+    Alarms start and end in turn, so a frame for each time to live would rarely have more than two results.
+    """
+
+    times_to_live_ms: list[int] = msgspec.field(default_factory=list)  # `valid_for_ms` of each result
+
+
 class QueuedResult(NamedTuple):
     """A rule's result that waits to be published. If it reports that the rule has ended, `failure` is the reason."""
 
@@ -179,13 +188,14 @@ class ConditionRunner:
             payloads = [one.publication.payload for one in batch]
             keys = [one.publication.key for one in batch]
             out.append(
-                frames.Publish(
+                PublishResults(
                     batch[0].number,
                     frames.ACKNOWLEDGE_MATCHED,
                     columns.pack(UINT32, map(len, payloads)),
                     b"".join(payloads),
                     batch[0].publication.valid_for_ms,
                     keys=keys if any(keys) else [],
+                    times_to_live_ms=[one.publication.valid_for_ms for one in batch],
                 )
             )
         if self._waiting and not self._in_flight and self._next_sequence not in (None, self._waiting[0].number):
@@ -198,7 +208,7 @@ class ConditionRunner:
         return out
 
     def _next_batch(self) -> list[QueuedResult]:
-        """Take the next batch of consecutive results with the same time to live, and mark them as in flight."""
+        """Take the next batch of consecutive results that are all retained or all not, and mark them as in flight."""
         batch: list[QueuedResult] = []
         batch_bytes = 0
         while self._waiting and len(batch) < self._frame_results and batch_bytes < FRAME_BYTES:
@@ -206,7 +216,7 @@ class ConditionRunner:
             size = len(result.publication.payload)
             if self._next_sequence not in (None, result.number) or not self._has_credit(size):
                 break
-            if batch and result.publication.valid_for_ms != batch[0].publication.valid_for_ms:
+            if batch and bool(result.publication.valid_for_ms) != bool(batch[0].publication.valid_for_ms):
                 break
             batch.append(result)
             batch_bytes += size

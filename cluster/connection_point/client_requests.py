@@ -94,7 +94,7 @@ class ClientRequests:
             if not connection.is_mqtt:  # the rules of the broker behind an uplink or link need the attribute
                 connection.hides_empties = not frame.knows_empties or (connection.hides_empties and not frame.forwards)
             self._parts.login.hello(connection, frame)
-        elif type(frame) is frames.Publish:  # the next four types are hot, and class patterns are slow
+        elif isinstance(frame, frames.Publish):  # the next four types are hot, and class patterns are slow
             after = connection.publishes_after
             if self._membership.recovering or (after and not self._parts.journal.has(after)):
                 return False

@@ -51,7 +51,7 @@ from cluster.wire.results import PUBLISHER_PREFIX
 FIRST_CONNECTION: Final = -(1 << 40)
 """The internal clients that run conditions (named rules) get connection numbers below this value."""
 LOOK_MS: Final = 250  # the interval of the periodic scan (`_look`)
-RECEIVE_WINDOW: Final = 256
+RECEIVE_WINDOW: Final = 1024  # each window of results waits for several commits
 MAX_DELIVER: Final = 1 << 30
 """The maximum number of delivery attempts for a rule's result.
 

@@ -28,6 +28,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from cluster.conditions.runner import PublishResults
 from cluster.config import Config
 from cluster.config.ngsi import RECORD_KEY_PREFIX, SERVER_CLIENT_ID
 from cluster.connection_point.journal import Journal
@@ -344,8 +345,8 @@ class PublicationIntake:
         pieces, limits = columns.cut(payload, columns.unpack(columns.UINT32, lengths)), self._limits
         keys = [session.permission.replacing_key(key, is_mqtt=False) for key in frame.keys] or [""] * len(pieces)
         pieces = [
-            marked(piece, frame.valid_for_ms, key, attributes_max=limits.attributes, string_bytes=limits.string_bytes)
-            for piece, key in zip(pieces, keys, strict=True)
+            marked(piece, for_ms, key, attributes_max=limits.attributes, string_bytes=limits.string_bytes)
+            for piece, key, for_ms in zip(pieces, keys, _times_to_live_ms(frame, len(pieces)), strict=True)
         ]
         return columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces)
 
@@ -373,7 +374,7 @@ class PublicationIntake:
             frame.first_sequence,
             now_us,
             payloads,
-            frame.valid_for_ms,
+            frame.times_to_live_ms if type(frame) is PublishResults else frame.valid_for_ms,
             keys,
             _replace_check(session, keys),
             partial(_record_not_retained, session, session.instance),
@@ -649,6 +650,10 @@ def _may_own(session: Session, holder: KeyHolder) -> bool:
 def _record_not_retained(session: Session, instance: int, sequence: int, reason: str) -> None:
     if session.instance == instance:  # else the client has restarted since it published
         insort(session.publications.not_kept, (sequence, f"not kept as valid: {reason}"))
+
+
+def _times_to_live_ms(frame: frames.Publish, count: int) -> list[int]:
+    return frame.times_to_live_ms if type(frame) is PublishResults else [frame.valid_for_ms] * count
 
 
 def _check_summaries(session: Session, frame: frames.Publish) -> None:

@@ -148,7 +148,7 @@ class RetainedService:
         first_sequence: int,
         time_us: int,
         payloads: Iterable[bytes],
-        for_ms: int,
+        for_ms: int | list[int],
         keys: Sequence[str] = (),
         permits: Permits | None = None,
         deny: Deny | None = None,
@@ -162,6 +162,7 @@ class RetainedService:
         """Retain a batch of publications; return (sequence, reason) for each one that exceeds a limit.
 
         Args:
+            for_ms: The time to live of all publications, or of each.
             keys: Each publication's replacing key, or "". Replacement is done when claim `replacing.last` is complete.
             permits: Checks whether the publisher may replace a publication; None allows all.
             deny: Called for each publication that fails that check, or is found to exceed a limit after this call.
@@ -171,14 +172,6 @@ class RetainedService:
             older: By sequence, the sequences of that key's values that may still arrive live (`RecentValues.add`).
             connection: The number of the publisher's connection, if it has one.
         """
-        until_us: int | None = None
-        expires_ms: int | None = None
-        too_long: str | None = None  # a refusal that applies to the whole batch
-        if for_ms != UNTIL_UNPUBLISHED:
-            until_us = time_us + 1000 * for_ms
-            expires_ms = self.now_ms + for_ms
-            if for_ms > self._settings.for_s_max * 1000 and not is_mqtt:
-                too_long = f"valid for {for_ms / 1000:g} s, the limit is {self._settings.for_s_max} s"
         not_kept: list[tuple[int, str]] = []
         # Without peers, a claim calls `fits` before this method returns, and a refusal is part of the result. With
         # peers, the call comes later, and only `deny` can still report the refusal.
@@ -199,7 +192,11 @@ class RetainedService:
             entry_id = (publisher, instance, sequence := first_sequence + index)
             if not (is_mqtt and is_split(payload)) and not well_formed(payload, self._limits):
                 continue  # the matchers will reject it
-            entry = RetainedEntry(time_us, until_us, expires_ms, False, payload)
+            entry, too_long = RetainedEntry(time_us, None, None, False, payload), None
+            if (life_ms := for_ms if isinstance(for_ms, int) else for_ms[index]) != UNTIL_UNPUBLISHED:
+                entry.until_us, entry.expires_ms = time_us + 1000 * life_ms, self.now_ms + life_ms
+                if life_ms > self._settings.for_s_max * 1000 and not is_mqtt:
+                    too_long = f"valid for {life_ms / 1000:g} s, the limit is {self._settings.for_s_max} s"
             if keys and keys[index]:
                 entry.key, entry.decided, entry.older = keys[index], False, older.get(sequence, ())
                 if self.store.has_successor(entry.key, entry_id):

@@ -7,7 +7,9 @@ import random
 import pytest
 import shapely
 
+from cluster.conditions import publication
 from cluster.conditions.definition import read_definition
+from cluster.conditions.runner import ConditionRunner
 from cluster.config import Config, FoldingSettings, Layers
 from cluster.connection_point.conditions import running
 from cluster.connection_point.rules.rule_store import RuleStore
@@ -55,6 +57,22 @@ async def test_results_name_the_zone_and_are_retained_for_each_zone():
         assert await cluster.admin.zones("other") is None
         await client.retire(van="v")
         assert {one.what for one in await valid(client, "z")} == {"retired"}
+
+
+@simulated
+async def test_starts_and_ends_share_a_frame_and_keep_their_own_times_to_live(monkeypatch):
+    frames, publish = [], ConditionRunner.publish
+    monkeypatch.setattr(ConditionRunner, "publish", lambda self: frames.extend(new := publish(self)) or new)
+    monkeypatch.setattr(publication, "EVICTED_RETAINED_MS", 500)
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        await client.define("z", watching(YARD, PORT))
+        results = await client.subscribe("condition == 'z'")
+        await client.publish_many({"van": van, **place} for van in "vw" for place in (IN_YARD, IN_PORT))
+        await take(results, 6)
+        assert [len(one.keys) for one in frames] == [6]
+        assert [one.what for one in await valid(client, "z")].count("left") == 2
+        await asyncio.sleep(2)
+        assert events(await valid(client, "z")) == [("entered", "v", "port"), ("entered", "w", "port")]
 
 
 @simulated

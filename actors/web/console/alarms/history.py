@@ -188,7 +188,8 @@ class AlarmHistory:
                 async for one in in_turns(notifications):
                     if (result := result_of(one)) is not None:
                         ledger.add(result, one.position, may_repeat=one.redelivered or one.initial)
-                await self._store.write(WHAT, ledger.changes)
+                # Deletions go first, because each one between two records would split their frame.
+                await self._store.write(WHAT, dict(sorted(ledger.changes.items(), key=lambda one: one[1] is not None)))
                 ledger.changes.clear()
                 await notifications[-1].ack(upto=True)
                 await asyncio.sleep(PAUSE_S)
