@@ -112,11 +112,14 @@ class Zones:
         self._areas: dict[str, Area] = {}  # built at the first position in a zone's bounding box
         self._grids: dict[float, dict[tuple[int, int], list[tuple[float, float, float, float, str]]]] = {}
         """By the size of their cells: the (west, south, east, north, name) of the polygons that touch each cell."""
+        self._at_pole: dict[float, set[str]] = {-90: set(), 90: set()}
         for zone in self._zones.values():
             for outer, *holes in zone.polygons:
                 west, south, east, north = _bounds(outer, zone.name)
                 for hole in holes:
                     _bounds(hole, zone.name)
+                for pole in self._at_pole.keys() & {south, north}:
+                    self._at_pole[pole].add(zone.name)
                 size = 2.0 ** math.frexp(max(east - west, north - south, _SMALLEST_CELL_DEGREES))[1]
                 grid, entry = self._grids.setdefault(size, {}), (west, south, east, north, zone.name)
                 for cell in product({int(west // size), int(east // size)}, {int(south // size), int(north // size)}):
@@ -146,7 +149,7 @@ class Zones:
     def around(self, latitude: float, longitude: float) -> list[str]:
         """Return the sorted names of the zones that cover a position, as `within` defines that."""
         if abs(latitude) == 90:  # all longitudes meet at a pole
-            names = set(self._zones)
+            names = self._at_pole[latitude]
         else:
             names = {
                 name

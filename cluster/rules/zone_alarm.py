@@ -34,6 +34,7 @@ from cluster.rules.rows import (
 from cluster.rules.windows import NEVER
 
 VISIT_SIZE = 300  # the estimated memory of a visit, in bytes
+_PROPERTY = f"{ZONE}."
 
 
 class ZoneRow(SavedRow, array_like=True, tag=19):
@@ -96,8 +97,10 @@ class ZoneRule(RuleType):
         for result in results:
             assert row.newest is not None, "a visit begins with a reading"
             properties = {} if self.zones is None else self.zones.properties(name)
-            added = {ZONE: name} | {f"{ZONE}.{key}": value for key, value in properties.items()}
-            payload = msgspec.msgpack.encode(decode_attributes(row.newest.payload) | added)
+            added = {ZONE: name} | {_PROPERTY + key: value for key, value in properties.items()}
+            reading = decode_attributes(row.newest.payload)
+            own = {key: value for key, value in reading.items() if not key.startswith(_PROPERTY)}
+            payload = msgspec.msgpack.encode(own | added)
             result.zone, result.arrival = name, msgspec.structs.replace(row.newest, payload=payload)
         return results
 

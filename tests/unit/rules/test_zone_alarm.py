@@ -138,3 +138,14 @@ def test_a_rule_that_cannot_watch_zones_is_refused(text, reason):
 
 def test_the_text_is_canonical():
     assert parse_rule(f"when ({TEST}) and (a > 1 or b > 1) per all").text == f"when {TEST} and (a > 1 or b > 1) per all"
+
+
+def test_a_reading_cannot_add_a_property_to_its_zone():
+    (entered,) = take(running(YARD), 1, IN_YARD | {"zone.owner": "me"})
+    assert "zone.owner" not in decode_attributes(entered.arrival.payload)
+
+
+def test_a_position_at_a_pole_tests_only_the_zones_that_reach_it():
+    rule = running(YARD, square("north", 89, 10), square("south", -90, 10))
+    assert events(take(rule, 1, {"lat": 90, "lon": -50})) == [("entered", "v", "north")]
+    assert list(rule.zones._areas) == ["north"]
