@@ -156,6 +156,10 @@ class ValueCheck:
         fits_none = all(unfit_name({other: kinds}, values) for other, kinds in self._needs.items())
         return name if fits_none else None
 
+    def locates(self, name: str) -> bool:
+        """Return whether the rule uses an attribute as a coordinate."""
+        return any(name in pair for pair in self._memory.positions)
+
     def problem(self, name: str, attributes: Mapping[str, Any]) -> str:
         """Describe the attribute that `unusable` has returned."""
         for pair in self._memory.positions:

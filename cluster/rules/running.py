@@ -195,6 +195,10 @@ class RunningRule:
             self.skips.add("no_key", f"{problem}, so the reading has no key for 'per {self._per}'")
             return []
         unusable = self._values.unusable(attributes)
+        if unusable is not None and self._event_time is not None and self._is_alarm and self._values.locates(unusable):
+            # It must not advance its key's time. A tracker reports that it has no fix before it sends its backlog.
+            self.skips.add("no_value", self._values.problem(unusable, attributes))
+            return []
         # Two keys are evicted, because the new one may need more memory than an old one.
         results = self._evict_silent(2) if self._long_silent and key not in self.rows else []
         if self._event_time is None:

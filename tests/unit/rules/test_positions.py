@@ -8,7 +8,7 @@ from cluster.rules.parser import parse_rule
 from cluster.rules.records import RuleRecorder
 from cluster.rules.rows import decode_attributes
 from cluster.rules.running import RunningRule
-from tests.support.rules.replay import arrival_of, numbers, play
+from tests.support.rules.replay import arrival_of, changes, numbers, play
 from tests.support.rules.zones import IN_YARD, NO_FIXES, OUTSIDE
 
 AREA = "POLYGON ((10 10, 11 10, 11 11, 10 11, 10 10))"
@@ -113,3 +113,11 @@ def test_a_commit_does_not_write_a_long_area():
     assert [one.what for one in restored.current()] == ["entered"]
     with pytest.raises(ValueError, match="another query"):
         RuleRecorder(rule_with(9)).read(records)
+
+
+@pytest.mark.parametrize("lost", [*NO_FIXES, {"battery": 80}])
+def test_a_lost_fix_does_not_make_the_backlog_behind_it_late(lost):
+    timed = [(0, OUTSIDE), (3600, lost), (600, IN_YARD), (900, IN_YARD), (1200, OUTSIDE), (3660, OUTSIDE)]
+    readings = [(4000, {"t": time_s, **reading}) for time_s, reading in timed]
+    rule = "when near(lat, lon, 10.5, 10.5, 300) lasting 1m ended_for 5m per all at t"
+    assert changes(play(rule, readings)) == ["entered 660", "left 1500"]
