@@ -590,7 +590,7 @@ class Delivery:
                 else:
                     ids, inboxes, claims = routes.get(key) or self._durable_route(key)
                 if (flags & DELAYED or positions.delays) and positions.holds_back(
-                    position, is_flagged=flags & DELAYED > 0
+                    position, is_flagged=flags & DELAYED > 0, is_new=position > seen
                 ):
                     inboxes, claims = (), held_back(claims)
                     self.taken += bool(claims)

@@ -235,7 +235,8 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
         broker, so a broker crash can still cause a redelivery.
 
         Args:
-            upto: Whether to also acknowledge all notifications with a lower position.
+            upto: Whether to also acknowledge all notifications with a lower position, except those that an earlier
+                run has refused and this one has yet to receive.
 
         Raises:
             SessionError: The session is not durable, or has ended.

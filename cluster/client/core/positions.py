@@ -17,7 +17,8 @@ Reports also list each time that an outstanding notification was handed to the a
 deliveries count towards `max_deliver`. These entries are not repeated, since undercounting is the safe error.
 
 The broker times the delay of a refusal. If the notification returns much too early, the refusal was lost with a
-connection, and the client repeats it.
+connection, and the client repeats it. What an earlier run has refused is outstanding too, but `ack(upto=True)` spares
+it until the application has received it.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ import struct
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterable
 from copy import copy
+from itertools import takewhile
 from typing import Literal, NamedTuple
 
 from cluster.errors import KittiwakeError, RefusedError
@@ -86,6 +88,7 @@ class Positions:
         self._unsent_refusals: list[int] = []
         self._unsent_waiting: list[int] = []  # refused positions whose window slots the broker has yet to free
         self.delays: dict[int, Delay] = {}  # of the refused positions, until their copies arrive
+        self._inherited: set[int] = set()  # the outstanding positions that an earlier run has refused
         self._later_refusals: dict[int, object] = {}  # a token for each refusal that is reported later
         self._rejections: deque[tuple[int, str]] = deque(maxlen=window)  # the latest, with their reasons
         self._unsent_rejections: list[tuple[int, str]] = []  # those that are not yet reported on this connection
@@ -202,11 +205,9 @@ class Positions:
         if upto and self.acknowledge_earlier is not None:
             self.acknowledge_earlier(position)
         elif upto:
-            while self._outstanding:
-                first = next(iter(self._outstanding))
-                if first > position:
-                    break
-                self.settle(first)
+            for one in list(takewhile(position.__ge__, self._outstanding)):
+                if one not in self._inherited or one in self._handed_out or one == position:
+                    self.settle(one)
         else:
             self.settle(position)
         self.changed()
@@ -221,15 +222,18 @@ class Positions:
             self.delays[position] = delay
         self.refuse(position, free_slot=delay.frees_slot)
 
-    def holds_back(self, position: int, *, is_flagged: bool) -> bool:
+    def holds_back(self, position: int, *, is_flagged: bool, is_new: bool) -> bool:
         """Return whether a copy that has just arrived is not due yet, and if so mark it as refused.
 
         Args:
             is_flagged: Whether the broker has flagged the copy as delayed, and so will send another one.
+            is_new: Whether it is the first copy that this run receives.
         """
         delay = self.delays.pop(position, None)
         if is_flagged:
             self._set_state(position, "refused")
+            if is_new:
+                self._inherited.add(position)
         return is_flagged or (delay is not None and self._refuse_again(position, delay))
 
     def _refuse_again(self, position: int, delay: Delay) -> bool:
@@ -297,8 +301,9 @@ class Positions:
         self.queued -= state == "queued"
         self._handed_out.discard(position)
         self._unsent_handouts.discard(position)
-        if self.refused or self._requeued or self._later_refusals:
+        if self.refused or self._requeued or self._later_refusals or self._inherited:
             self.refused.discard(position)
+            self._inherited.discard(position)
             self._requeued.pop(position, None)
             self.delays.pop(position, None)
             self._later_refusals.pop(position, None)

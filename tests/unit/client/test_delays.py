@@ -78,6 +78,24 @@ async def test_a_delay_continues_at_another_member(caplog):
         assert caplog.messages == []
 
 
+@pytest.mark.parametrize("waits_s", [0, 2 * DELAY_S], ids=["delayed", "due"])
+@simulated
+async def test_a_cumulative_acknowledgement_spares_what_an_earlier_run_has_refused(waits_s):
+    async with LocalCluster() as local:
+        client, stream = await open_stream(local, manual_ack=True)
+        await publish(local, [0, 1])
+        await (await anext(stream)).refuse(DELAY_S)
+        await client.close()
+        client, stream = await open_stream(local, manual_ack=True)
+        later = await anext(stream)
+        assert numbers([later]) == [1]
+        await asyncio.sleep(waits_s)
+        await later.ack(upto=True)
+        await client.close()
+        client, stream = await open_stream(local, manual_ack=True)
+        assert numbers(await drain(stream, DELAY_S + 1)) == [0]
+
+
 @simulated
 async def test_the_backoff_continues_too():
     async with LocalCluster() as local:
