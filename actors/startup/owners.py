@@ -158,7 +158,9 @@ def take_table(config: Config, lake: Disk, name: str) -> Leases | None:
         return None
     leases = leases_in(lake, f"{LAKE_FOLDER}/{name}", owner, table, TABLE_LIMITS)
     if owner.id:
-        leases.begin(former.host if former and former.id != owner.id else None)
+        # A copy of the data directory has the same id. Here it cannot be distinguished from a move.
+        is_same = former and (former.id, former.host, former.directory) == (owner.id, owner.host, owner.directory)
+        leases.begin(former.host if former and not is_same else None)
     return leases
 
 

@@ -204,6 +204,16 @@ def test_the_record_of_a_whole_lake_covers_only_its_tables_until_its_owner_repla
     assert (list(OwnTables(south).refused), foreign_tables(south, own.lake)) == (["air"], ["air"])
 
 
+def test_a_copy_on_another_machine_expires_nothing_in_a_table_without_a_lease(start, live, tmp_path, monkeypatch):
+    for lease in (tmp_path / "lake/_owner").glob("*/retention-*"):  # as 0.25 leaves it
+        lease.unlink()
+    (name,) = live.pipeline.tables
+    shutil.copytree(tmp_path / "live", tmp_path / "trial")
+    monkeypatch.setattr(socket, "gethostname", lambda: "second")
+    own = OwnTables(start("trial/a.yaml", "live", tables={name: {"rows_retention_s": "1h"}}))
+    assert own.permitted().settings.tables[name].rows_retention_s is None
+
+
 def test_a_table_keeps_the_longest_retention_of_the_clusters_that_may_still_run(start, monkeypatch):
     live = start("live/a.yaml", "live", tables={"air": {"rows_retention_s": "30d"}})
     shutil.rmtree(live.directory)
