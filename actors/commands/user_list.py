@@ -16,7 +16,7 @@ from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.users.document import GUESTS, User
 from cluster.users.editing import flow_yaml
-from cluster.users.missing import ALL_GUESTS, kept_until
+from cluster.users.missing import ALL_GUESTS, is_banned, kept_until
 from cluster.users.names import INTERNAL_USER
 from cluster.users.secrets import parse_secret
 from cluster.users.usage import Usage
@@ -115,7 +115,8 @@ def _logins(user: User) -> list[dict[str, str]]:
 
 def _logs_in_by(user: User) -> str:
     if not user.role:
-        return f"nothing (missing; data kept until {until})" if (until := kept_until(user)) else "nothing (banned)"
+        missing = [f"missing; data kept until {until}"] if (until := kept_until(user)) else []
+        return f"nothing ({'; '.join(['banned'] * is_banned(user) + missing)})"
     methods = (
         METHODS[login["method"]].format_map(login) + (f" until {login['until']}" if "until" in login else "")
         for login in _logins(user)

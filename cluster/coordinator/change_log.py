@@ -20,13 +20,16 @@ from cluster.coordinator.target import PLURALS
 from cluster.helpers.quantities import plural
 from cluster.messages import Definition, Log, OperatorRequest, Users
 from cluster.messages.operators import ClientsEnded, EndClients
-from cluster.users.document import BAN, GUESTS, User, UsersDocument, decode
-from cluster.users.missing import kept_until, named
+from cluster.users.document import GUESTS, User, UsersDocument, decode
+from cluster.users.missing import is_banned, kept_until, named
 
 CLUSTER: Final = "the cluster"
 CHANGES_PER_LINE: Final = 50
 GATHER_MS: Final = 3000
-"""How long the line with the count of a bulk deletion waits for a further batch."""
+"""How long the line with the count of a bulk deletion waits for a further batch.
+
+For that long, a repeated request for one client is not logged again either, unless the former has succeeded.
+"""
 
 
 def log_change(shared: SharedState, by: str, change: str) -> None:
@@ -52,6 +55,7 @@ class ChangeLog:
         self._operation = stored.operation
         self._draining = list(stored.draining)
         self._deletions: dict[tuple[str, str, bool], _BulkDeletion] = {}  # by author, prefix and `offline`
+        self._announced_ms: dict[tuple[str, EndClients], int] = {}  # the latest request for one client, by author
 
     def record(self, by: str, operations: Sequence[Operation]) -> None:
         """Log what has changed since the last call."""
@@ -76,12 +80,20 @@ class ChangeLog:
             log_change(self._shared, by, "; ".join(changes[first : first + CHANGES_PER_LINE]))
 
     def forwarding(self, request: OperatorRequest) -> None:
-        """Log a bulk deletion before its first batch, because a crash would lose the line that counts all batches."""
+        """Log a deletion or a disconnect before it begins, because a crash would lose the line with its result."""
         if request.command == "end_clients":
             with contextlib.suppress(DecodeError):  # the request is refused
                 ending = json.decode(request.arguments, type=EndClients)
                 if ending.is_prefix and ending.action == "delete":
                     self._deletion(request.by, ending)
+                elif not ending.is_prefix and ending.action != "preview":
+                    self._announce(request.by, ending)
+
+    def _announce(self, by: str, request: EndClients) -> None:
+        if (by, request) not in self._announced_ms:
+            act = "deleting the session" if request.action == "delete" else "disconnecting the client"
+            log_change(self._shared, by, f"{act} {request.client_id!r}")
+        self._announced_ms[by, request] = self._shared.now_ms
 
     def _deletion(self, by: str, request: EndClients) -> _BulkDeletion:
         if (key := (by, request.client_id, request.offline)) not in self._deletions:
@@ -94,6 +106,7 @@ class ChangeLog:
     def clients_ended(self, message: ClientsEnded) -> None:
         request: EndClients = message.request
         unread = sum(message.unread.values())
+        self._announced_ms.pop((message.by, request), None)
         if request.is_prefix:
             deletion = self._deletion(message.by, request)
             deletion.sessions += len(message.unread)
@@ -105,8 +118,10 @@ class ChangeLog:
 
     def log_deletions(self, quiet_ms: int = GATHER_MS) -> None:
         """Log the bulk deletions that have had no batch for this long."""
+        since_ms = self._shared.now_ms - quiet_ms
+        self._announced_ms = {key: at_ms for key, at_ms in self._announced_ms.items() if at_ms > since_ms}
         for (by, prefix, offline), one in list(self._deletions.items()):
-            if self._shared.now_ms - one.last_ms >= quiet_ms:
+            if one.last_ms <= since_ms:
                 del self._deletions[by, prefix, offline]
                 sessions = plural(one.sessions, "offline session" if offline else "session")
                 log_change(self._shared, by, f"deleted {sessions} whose id begins with {prefix!r}{_with(one.unread)}")
@@ -136,16 +151,19 @@ def _users_changes(before: UsersDocument, after: UsersDocument) -> Iterator[str]
 def _lockout_changes(before: UsersDocument, after: UsersDocument) -> Iterator[str]:
     """Describe the changes of the entries without a role, which stand for bans and missing users."""
     for name, old in before.users.items():
-        if old.role or kept_until(new := after.users.get(name)) or new == old:
+        if old.role:
             continue
-        if old == BAN:
+        new = after.users.get(name)
+        if is_banned(old) and not is_banned(new):
             yield f"lifted the ban of {name!r}"
-        elif not (after.has_guests if name == GUESTS else new and new.role):  # otherwise it is back
+        is_back = after.has_guests if name == GUESTS else new and new.role
+        if kept_until(old) and not (kept_until(new) or is_back):
             yield f"removed {named([name])} (missing until now)"
     for name, user in after.users.items():
-        if not user.role and user != before.users.get(name):
-            until = kept_until(user)
-            yield f"locked out {named([name])} (missing; data kept until {until})" if until else f"banned {name!r}"
+        if (until := kept_until(user)) and until != kept_until(before.users.get(name)):
+            yield f"locked out {named([name])} (missing; data kept until {until})"
+        if is_banned(user) and not is_banned(before.users.get(name)):
+            yield f"banned {name!r}"
 
 
 def _entry_changes(kind: str, before: Mapping[str, Struct], after: Mapping[str, Struct]) -> Iterator[str]:

@@ -9,8 +9,8 @@ The reader of the file remembers whom it has listed. From that and the file, `fo
     back without an id, and with other logins   with an id that is made up  are deleted, as for any new id
     missing for longer, or forgotten            absent                      are deleted
 
-`kittiwake user remove` makes the reader forget a user. The entry in force of a missing user has the end of its day in
-an attribute, and not in a field of its own, because a running cluster of an earlier release refuses unknown fields.
+`kittiwake user remove` makes the reader forget a user. The entry in force of a missing user has the end of its day, and
+any ban, in attributes. A running cluster of an earlier release would refuse further fields.
 """
 
 from __future__ import annotations
@@ -23,10 +23,11 @@ from msgspec.structs import replace
 
 from cluster.helpers.timestamps import iso_text
 from cluster.users.document import BAN, GUESTS, User, UsersDocument
+from cluster.users.template import AttributeValue
 
 KEPT_MS = 86_400_000
 ALL_GUESTS = "the users who are not listed"
-_KEPT_UNTIL = "kept_until_ms"
+_KEPT_UNTIL, _BANNED = "kept_until_ms", "banned"
 
 
 class Listed(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -64,7 +65,9 @@ def follow(memory: Memory, document: UsersDocument, now_ms: int) -> tuple[dict[s
         since_ms = now_ms if former.missing_ms is None else former.missing_ms
         if now_ms < since_ms + KEPT_MS:
             after[name] = replace(former, missing_ms=since_ms)
-            users[name] = replace(BAN, id=former.id or former.given_id, attributes={_KEPT_UNTIL: since_ms + KEPT_MS})
+            ban = {_BANNED: 1} if name in banned else {}
+            attributes: dict[str, AttributeValue] = {_KEPT_UNTIL: since_ms + KEPT_MS, **ban}
+            users[name] = replace(BAN, id=former.id or former.given_id, attributes=attributes)
     return after, replace(document, users=users)
 
 
@@ -82,6 +85,11 @@ def kept_until(user: User | None) -> str | None:
     if user is None or user.role or _KEPT_UNTIL not in user.attributes:
         return None
     return iso_text(1000 * int(user.attributes[_KEPT_UNTIL]), precision="seconds")
+
+
+def is_banned(user: User | None) -> bool:
+    """Return whether the users file bans the name of this entry in force."""
+    return user is not None and not user.role and (user == BAN or _BANNED in user.attributes)
 
 
 def missing_users(in_force: UsersDocument) -> dict[str, str]:

@@ -41,7 +41,9 @@ async def test_only_an_operator_ends_clients_and_each_change_is_logged_once(tmp_
             assert "publish: all" in (await console.ask(name, 403, boss, **{key: "boss/old/2"}))["error"]
     lines = [one.getMessage() for one in caplog.records if hasattr(one, "is_audit")]
     assert [one.partition("change by ")[2] for one in lines if "old/" in one or "'warm'" in one] == [
+        "'boss from 127.0.0.1 (console)': deleting the session 'boss/old/1'",
         "'boss from 127.0.0.1 (console)': deleted the session 'boss/old/1'",
+        "'boss from 127.0.0.1 (console)': disconnecting the client 'boss/old/2'",
         "'the console key from 127.0.0.1 (console)': defined the condition 'warm' as 't > 1 then when t > 5 per id'",
     ]
 

@@ -71,9 +71,14 @@ async def test_a_client_is_found_disconnected_and_deleted(tmp_path, kittiwake, c
         assert not (await device(broker, "retired", clean_start=False)).answer.session_present
     await Device.close_all()
     assert changes() == [
+        f"{account()!r}: disconnecting the client 'retired'",
         f"{account()!r}: disconnected the client 'retired'",
+        f"{account()!r}: disconnecting the client 'kicked'",
         f"{account()!r}: disconnected the client 'kicked'",
+        f"{account()!r}: disconnecting the client 'retired'",
+        f"{account()!r}: deleting the session 'retired'",
         f"{account()!r}: deleted the session 'retired', with 1 unread notification",
+        f"{account()!r}: deleting the session 'retired'",
     ]
 
 
@@ -96,9 +101,10 @@ async def test_a_bulk_deletion_shows_first_what_it_deletes(tmp_path, kittiwake, 
         left = (await broker.admin.clients(order="name"))["clients"]
         assert [one["client_id"] for one in left] == ["old/_sink/chat", "other"]
     await Device.close_all()
-    assert sorted((one.partition(": ")[2] for one in changes()[1:]), key=lambda one: one.startswith("deleted")) == [
+    assert sorted((one.partition(": ")[2] for one in changes()[2:]), key=lambda one: one.startswith("deleted")) == [
         "deleting the offline sessions whose id begins with 'old/'",
         "deleting the sessions whose id begins with 'old/'",
+        "deleting the session 'old/_sink/chat'",
         "deleted 1 offline session whose id begins with 'old/'",
         "deleted 21 sessions whose id begins with 'old/'",
     ]

@@ -1,8 +1,10 @@
 """The coordinator logs each change once, with who made it, and without secrets."""
 
 import msgspec
+import pytest
 
-from cluster.messages import OPERATOR, Log, OperatorRequest, Peer, Received
+from cluster.messages import CONNECTION_POINT, OPERATOR, Log, OperatorRequest, Peer, Received
+from cluster.messages.operators import ClientsEnded, EndClients
 from cluster.users.directory import Hook
 from cluster.users.document import BAN, Certificates, Role, User, UsersDocument, encode
 from cluster.users.missing import KEPT_MS, follow
@@ -64,6 +66,15 @@ def test_bans_and_missing_users_are_logged_as_what_they_are():
     assert edit(ana=ana) == "added the user 'ana' (role 'a')"
     edit()
     assert edit(KEPT_MS) == "removed 'ana' (missing until now)"
+    edit(ana=ana)
+    edit()
+    assert edit(ana=BAN) == "banned 'ana'"
+    assert edit() == "lifted the ban of 'ana'"
+    edit(ana=BAN)
+    assert edit(KEPT_MS, ana=BAN) == "removed 'ana' (missing until now)"
+    assert edit(ana=ana) == "lifted the ban of 'ana'; added the user 'ana' (role 'a')"
+    assert edit(ana=BAN) == "locked out 'ana' (missing; data kept until 1970-01-02T00:00:00Z); banned 'ana'"
+    edit(KEPT_MS)
     edit(certificates=Certificates("a"))
     assert edit().startswith("locked out the users who are not listed (missing; ")
     assert edit(certificates=Certificates("a")) == "added the section 'certificates'"
@@ -80,6 +91,24 @@ def test_a_bulk_deletion_is_logged_once_before_any_session_is_deleted():
     assert changes([first]) == ["change by 'maria': deleting the sessions whose id begins with 'old/'"]
     assert rest
     assert request(control, "end_clients", action="delete", after="old/5", **asked) == []
+
+
+@pytest.mark.parametrize(
+    ("action", "begun", "done"),
+    [
+        ("delete", "deleting the session", "deleted the session"),
+        ("disconnect", "disconnecting the client", "disconnected the client"),
+    ],
+)
+def test_ending_one_client_is_logged_once_before_it_happens(action, begun, done):
+    control, asked = Control(layers()).serve(), {"action": action, "client_id": "lamp"}
+    for _ in range(2):
+        assert request(control, "end_clients", **asked) == [f"change by 'maria': {begun} 'lamp'"]
+        assert request(control, "end_clients", **asked) == []  # repeated while the session moves
+        ended = ClientsEnded("maria", EndClients(**asked), {"lamp": 0})
+        assert changes(control.feed(Received(Peer(CONNECTION_POINT, 0), ended))) == [
+            f"change by 'maria': {done} 'lamp'"
+        ]
 
 
 def test_every_name_is_logged_and_none_can_forge_a_line():
