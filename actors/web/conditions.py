@@ -36,7 +36,7 @@ from cluster.helpers.turns import in_turns
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
 from cluster.rules.expression import ZONE
-from cluster.wire.results import ANY_SEVERITY, NAME_ATTRIBUTE, SEVERITIES, SEVERITY_ATTRIBUTE
+from cluster.wire.results import ANY_SEVERITY, NAME_ATTRIBUTE, SEVERITIES, SEVERITY_ATTRIBUTE, key_in
 
 log = logging.getLogger("kittiwake.web")
 
@@ -275,7 +275,9 @@ class ConditionAlarms:
 
 
 def for_map(result: AlarmResult, one: Notification, columns: ReadingColumns, quantities: Container[str]) -> AlarmResult:
-    """Replace a result's attributes by what the map shows of them."""
+    """Replace a result's attributes by what the map shows of them. Its key loses the zone, which is a place."""
+    if zone_of(attributes := result.attributes()) is not None:
+        result = result._replace(key=", ".join(map(str, key_in(attributes)[:-1])))
     station = one.attributes.get(columns.station)
     is_key = station is not None and station in (one.per if isinstance(one.per, tuple) else (one.per,))
     readings = readings_of(one.attributes, columns, one.time)

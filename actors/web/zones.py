@@ -35,7 +35,7 @@ from cluster.messages import Definition
 from cluster.rules.expression import ZONE, LastValue, position_names
 from cluster.rules.parser import parse_rule
 from cluster.users.permission import Permission
-from cluster.wire.results import PER_ATTRIBUTE, key_in, per_text
+from cluster.wire.results import PER_ATTRIBUTE, PER_ZONE, key_in, per_text
 
 FRESH_S = 5.0
 """How long the list of conditions is reused."""
@@ -140,9 +140,9 @@ def values_beside(place: str | None, rule: ZoneRule | None, names: Iterable[str]
 
 
 def zone_of(result: Mapping[str, Any]) -> str | None:
-    """Return the zone of a result of `in_zone`. It is the last part of the key, although `per` does not name it."""
+    """Return the zone of a result of `in_zone`, which is also the last part of its key."""
     zone = result.get(ZONE)
-    is_added = key_in(result)[-1:] == [zone] and per_text(ZONE) not in str(result.get(PER_ATTRIBUTE))
+    is_added = key_in(result)[-1:] == [zone] and per_text(PER_ZONE) in str(result.get(PER_ATTRIBUTE))
     return zone if isinstance(zone, str) and is_added else None
 
 

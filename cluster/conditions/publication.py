@@ -38,6 +38,7 @@ from cluster.wire.results import (
     KEY_PREFIX,
     NOTE_ATTRIBUTE,
     PER_ATTRIBUTE,
+    PER_ZONE,
     SEVERITY_ATTRIBUTE,
     STATE_NOTICES,
     fact_attributes,
@@ -83,6 +84,7 @@ class ResultWriter:
         self._scope = scope_of(definition.receives)
         self._reserved = reserved_names(definition.name)
         self._per = sorted(per_attributes(definition))
+        self._marks = [PER_ZONE] if self._rule.zone_test else []
         # A status notice has no key, so it reaches the users of every key. Leave out attributes that the definer's
         # permission restricts, or the notice would reveal one tenant's condition to the others.
         restricted = among(restricted_attributes(definition.receives), self._per)
@@ -110,18 +112,18 @@ class ResultWriter:
         added = fact_attributes(self._definition.name, self._scope, facts)
         if self._definition.severity:
             added[SEVERITY_ATTRIBUTE] = self._definition.severity
-        if self._per:
+        if self._per or self._marks:
             added[PER_ATTRIBUTE] = ""  # reserves a place within the attribute limit; the value is set below
         kept = {name: value for name, value in reading.items() if name not in self._reserved}
         if (excess := len(kept) + len(added) - self._limits.attributes) > 0:
             drop_excess(kept, reversed(kept), excess)
         attributes = kept | added
         published = {name: self._publishable(value) for name, value in attributes.items()}
-        if self._per:
+        if PER_ATTRIBUTE in added:
             # List only intact key attributes: the publication limits may have truncated or dropped one.
             intact = (name for name in self._per if name in published and published[name] == key_values.get(name))
             proven = self._notice_per if facts.what in STATE_NOTICES else intact
-            published[PER_ATTRIBUTE] = self._publishable(per_text(*proven))
+            published[PER_ATTRIBUTE] = self._publishable(per_text(*proven, *self._marks))
         return ResultPublication(_encode(published), key, valid_for_ms)
 
     def _publishable(self, value: Any) -> Any:
@@ -134,11 +136,11 @@ class ResultWriter:
 
     def _key_attributes(self, facts: Facts) -> dict[str, Any]:
         """Return a result's grouping key as attributes. A grid cell is given as its centre's coordinates."""
-        if self._rule.per is None or not facts.key:
+        if not facts.key:
             return {}
         named: dict[str, Any] = {}
         values = iter(facts.key)
-        for part in self._rule.per.parts:
+        for part in self._rule.per.parts if self._rule.per else ():
             value = next(values)
             if isinstance(part, AttributeKey):
                 named[part.name] = value

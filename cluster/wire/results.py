@@ -45,6 +45,8 @@ and subscribers must not see it. It therefore reuses the name of the content att
 of shared rules have. Every reader, including released SDKs, removes that attribute with `take_content`, which ignores
 text that starts with PER_SEPARATOR.
 """
+PER_ZONE: Final = "in_zone()"
+"""Listed in PER_ATTRIBUTE if the rule has `in_zone`, which appends the zone's name to the key."""
 PER_SEPARATOR: Final = "\n"
 STATE_NOTICES: Final = ("restarted", "ended")
 """The result kinds that announce that a condition has lost its state.

@@ -94,6 +94,21 @@ async def test_a_setting_shows_zones_to_all_who_get_the_alarms(tmp_path):
         assert [name for name, _ in found["zones"]] == ["Depot", "New", "Secret", "Yard"]
 
 
+async def test_a_public_key_does_not_name_the_zone_and_an_attribute_called_zone_is_no_place(tmp_path):
+    async with fleet_of(tmp_path, conditions=["sites", "by-bay", "chained"]) as fleet:
+        await fleet.boss.define("sites", watching())
+        await fleet.boss.define("by-bay", "exists bay then when temp > 8 per customer, bay")
+        await fleet.boss.define("chained", "exists zone then when temp > 8 per zone", of="by-bay")
+        await fleet.boss.publish(truck("city-1", 30, **AT_DEPOT, bay="B", zone="B"))
+        public = await json_when(await fleet.visitor(), "/conditions", lambda found: len(found["active"]) == 3)
+        assert sorted(one["key"] for one in public["active"]) == ["city, B", "city, city-1", "city, city-1"]
+        known = await json_when(await fleet.visitor("boss"), "/conditions", lambda found: len(found["active"]) == 4)
+        assert {(one["key"], one["place"]) for one in known["active"]} == {
+            *(("city, city-1", name) for name in ("Depot", "Yard")),
+            *((key, None) for key in ("city, B", "B")),
+        }
+
+
 async def test_the_console_mutes_edits_tries_and_lists_zone_alarms(tmp_path):
     async with fleet_of(tmp_path, STORED) as fleet:
         await fleet.boss.define("sites", watching())
