@@ -93,7 +93,8 @@ class ConditionRule(ExpressionRule):
             self._memory.expire(row.memory, at_us)
             self._memory.add(row.memory, attributes, at_us)
         results = self._evaluate(row, attributes, at_us)
-        if former and self._memory.positions and not results and self._when(attributes, row.memory) is None:
+        is_lost = self._memory.positions and self._memory.without_lost_fixes(attributes) is not attributes
+        if former and is_lost and not results and self._when(attributes, row.memory) is None:
             row.newest = former  # a later result must have the last position, and not this lost fix
         return results
 

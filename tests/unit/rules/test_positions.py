@@ -121,3 +121,9 @@ def test_a_lost_fix_does_not_make_the_backlog_behind_it_late(lost):
     readings = [(4000, {"t": time_s, **reading}) for time_s, reading in timed]
     rule = "when near(lat, lon, 10.5, 10.5, 300) lasting 1m ended_for 5m per all at t"
     assert changes(play(rule, readings)) == ["entered 660", "left 1500"]
+
+
+def test_a_delayed_alarm_has_the_newest_position_also_if_another_value_is_missing():
+    readings = [IN_YARD | {"speed": 9}, NEAR_BY]
+    (entered,) = play("when near(lat, lon, 10.5, 10.5, 300) and speed > 5 lasting 10 per all", enumerate(readings))
+    assert decode_attributes(entered.arrival.payload) == NEAR_BY
