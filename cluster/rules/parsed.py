@@ -22,9 +22,9 @@ from itertools import islice
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.language.expression import AllOf, Compared, ConditionNode, PresentValue, ValueNode, walk
+from cluster.language.expression import AllOf, Compared, ConditionNode, Placed, PresentValue, ValueNode, walk
 from cluster.language.printer import expression_text, literal_text, name_text
-from cluster.language.tree import Scalar
+from cluster.language.tree import Scalar, attributes_of
 from cluster.rules import expression
 from cluster.rules.expression import ZONE, Aggregate, InZone
 from cluster.rules.keys import AttributeKey, GridCell, Key, Per, key_of_values
@@ -211,6 +211,12 @@ def _check_zones(parsed: ParsedRule, tests: int) -> None:
             "a rule with in_zone takes 'lasting' and 'ended_for', "
             "but no 'until', 'silent' or functions of earlier readings"
         )
+    for node in walk(parsed.when):
+        names = attributes_of(node.predicate) if isinstance(node, Placed) else ()
+        if any(one.partition(".")[0] == ZONE for one in ([node.name] if isinstance(node, PresentValue) else names)):
+            raise FilterError(
+                f"{ZONE!r} and its properties exist only in the results: test them in a subscription or a chain"
+            )
     for part in parsed.per.parts if parsed.per else ():
         if isinstance(part, AttributeKey) and part.name.partition(".")[0] == ZONE:
             raise FilterError(f"with in_zone, 'per' names only the device; the rule adds {ZONE!r} to each result's key")

@@ -128,6 +128,9 @@ def test_retiring_a_device_or_discarding_its_state_ends_the_alarm_of_each_zone()
         (f"when {TEST} until x > 1 per van", "no 'until'"),
         (f"when {TEST} and last(x) > 1 per van", "earlier readings"),
         (f"when {TEST} per van, zone", "names only the device"),
+        (f"when {TEST} and speed > zone.limit per van", "only in the results"),
+        (f"when {TEST} and zone in ('a', 'b') per van", "only in the results"),
+        (f"when {TEST} and exists zone.limit per van", "only in the results"),
         ("when in_zone(lat, lon, 'depots') per van", "needs a file of zones"),
     ],
 )
