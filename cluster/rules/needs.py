@@ -156,9 +156,9 @@ class ValueCheck:
         fits_none = all(unfit_name({other: kinds}, values) for other, kinds in self._needs.items())
         return name if fits_none else None
 
-    def locates(self, name: str) -> bool:
-        """Return whether the rule uses an attribute as a coordinate."""
-        return any(name in pair for pair in self._memory.positions)
+    def lacks_fix(self, attributes: Mapping[str, Any]) -> bool:
+        """Return whether a pair of coordinates that the rule reads is no position."""
+        return self._memory.without_lost_fixes(attributes) is not attributes
 
     def problem(self, name: str, attributes: Mapping[str, Any]) -> str:
         """Describe the attribute that `unusable` has returned."""

@@ -195,7 +195,7 @@ class RunningRule:
             self.skips.add("no_key", f"{problem}, so the reading has no key for 'per {self._per}'")
             return []
         unusable = self._values.unusable(attributes)
-        if unusable is not None and self._event_time is not None and self._is_alarm and self._values.locates(unusable):
+        if unusable and self._event_time is not None and self._is_alarm and self._values.lacks_fix(attributes):
             # It must not advance its key's time. A tracker reports that it has no fix before it sends its backlog.
             self.skips.add("no_value", self._values.problem(unusable, attributes))
             return []

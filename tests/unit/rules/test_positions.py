@@ -127,3 +127,10 @@ def test_a_delayed_alarm_has_the_newest_position_also_if_another_value_is_missin
     readings = [IN_YARD | {"speed": 9}, NEAR_BY]
     (entered,) = play("when near(lat, lon, 10.5, 10.5, 300) and speed > 5 lasting 10 per all", enumerate(readings))
     assert decode_attributes(entered.arrival.payload) == NEAR_BY
+
+
+def test_a_status_does_not_make_the_backlog_late_whichever_value_the_rule_reads_first():
+    timed = [(0, OUTSIDE), (4000, {"battery": 80}), (600, IN_YARD | {"speed": 9}), (1200, OUTSIDE), (4000, OUTSIDE)]
+    readings = [(4000, {"t": time_s, **reading}) for time_s, reading in timed]
+    rule = "when speed > 5 and near(lat, lon, 10.5, 10.5, 300) lasting 1m per all at t"
+    assert changes(play(rule, readings)) == ["entered 660", "left 1200"]
