@@ -221,7 +221,13 @@ async def test_current_tests_where_each_device_is_now(tmp_path, monkeypatch):
         assert (await vans(f"{near} and battery < 20", limit=1)).keys() == {"parked"}
         assert await vans("lat < 1 or any(cells) == 9") == {}
         assert "needs per" in (await api.get("latest", 400, "boss", current="true"))["error"]
+        for per, source in ("customer,van", {}), ("vna", {"since": "1m"}):
+            found = await api.get("latest", user="boss", current="true", per=per, **source)
+            assert not found["readings"]
+            assert f"has the attribute {per!r}" in found["warning"]
+            assert ("add since" in found["warning"]) == (not source)
         asked = {"current": "true", "per": "van"}
+        assert await api.get("latest", user="boss", filter="lat < 1", **asked) == {"readings": []}
         await api.get("latest", 400, "boss", filter="n >> 1", **asked)
         await api.get("latest", 400, "boss", filter='condition == "warm"', **asked)
         await api.get("latest", 422, "boss", filter=near, limit=1, **asked)

@@ -121,6 +121,7 @@ class Readings(msgspec.Struct):
     """Readings, oldest first."""
 
     readings: list[Reading]
+    warning: Annotated[str, Meta(description="With `current`: why there was no device to test.")] = ""
 
 
 class HttpError(Exception):

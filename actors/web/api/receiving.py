@@ -29,6 +29,7 @@ from actors.web.api.forms import (
     Parameters,
     Problem,
     Reading,
+    Readings,
     Ticket,
 )
 from actors.web.api.logins import Caller, Logins
@@ -112,12 +113,15 @@ class Receiving:
                 found = await (self._current(client, caller, given) if given.current else _last_matches(client, given))
         except TimeoutError:
             raise HttpError(504, "timeout", f"the search took more than {LATEST_S:g} s; narrow it") from None
-        response = await list_response(sorted(found, key=lambda one: one.time), lambda one: one, b'{"readings":%b}')
+        if found is None:
+            response = web.Response(body=_encode(Readings([], _no_devices(given))), content_type="application/json")
+        else:
+            response = await list_response(sorted(found, key=lambda one: one.time), lambda one: one, b'{"readings":%b}')
         response.headers["Cache-Control"] = "no-store"
         return response
 
-    async def _current(self, client: Client, caller: Caller, given: LatestParameters) -> list[Reading]:
-        """Return the states that match the filter. The cluster applies the role to the readings behind them."""
+    async def _current(self, client: Client, caller: Caller, given: LatestParameters) -> list[Reading] | None:
+        """Return the matching states, or None without any device. The cluster applies the role to the readings."""
         if given.per is None:
             raise HttpError(400, "parameter", "current needs per, the attribute that names a device")
         filter = read_filter(given.filter, caller.permission.filter_limits(self._filter_limits))
@@ -134,7 +138,7 @@ class Receiving:
             if match := states.matching(device):
                 found.append(msgspec.structs.replace(_reading(match[0]), attributes=match[1]))
                 _check_count(len(found), given)
-        return found
+        return found if states.devices else None
 
     async def events(
         self, request: web.Request, caller: Caller, given: EventsParameters, _: bytes
@@ -243,6 +247,14 @@ async def _last_matches(client: Client, given: LatestParameters) -> list[Reading
                 newest[key] = one
         _check_count(len(newest), given)
     return [_reading(one) async for one in in_turns(newest.values())]
+
+
+def _no_devices(given: LatestParameters) -> str:
+    if given.since is None:
+        source, remedy = "retained reading", "add since, such as since=1h, to search the stored past"
+    else:
+        source, remedy = "stored reading of this period", "try a longer since"
+    return f"no {source} has the attribute {given.per!r}; check that per names one attribute, or {remedy}"
 
 
 def _check_count(count: int, given: LatestParameters) -> None:
