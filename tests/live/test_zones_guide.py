@@ -77,6 +77,12 @@ def test_a_van_is_reported_at_the_webhook_and_the_cures_stop_false_alarms(reader
     tried = [json.loads(line) for line in reader.run(check) if line.startswith("{")]
     assert [(one["what"], one["time"][11:16]) for one in tried] == [("entered", "10:01"), ("left", "10:25")]
 
+    # At 70 km/h, a van drives 2.3 km in two minutes. Only the first position has none before it.
+    drive = "".join(f"V1,{1767261600 + 120 * step},{60.17 + 0.021 * step},24.94\n" for step in range(4))
+    (folder / "drive.csv").write_text(f"van,time,lat,lon\n{drive}")
+    kept = reader.run(f"kittiwake check '{yaml.safe_load(chain)['conditions']['steady']}' --against drive.csv")
+    assert sum(line.startswith("{") for line in kept) == 3
+
     async def story():
         async with Receiver() as webhook:
 
