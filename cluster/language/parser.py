@@ -248,6 +248,10 @@ class Parser(Generic[Condition]):
 
     def _function(self, name: str, position: int, depth: int) -> ValueNode:
         function = name.lower()
+        if remedy := {"distance": "near", "in_zone": "within"}.get(name):
+            raise FilterError(
+                f"{name} works only in a rule, after 'then'; in a filter, use {remedy}", position=position
+            )
         if function not in expression.FUNCTIONS:
             raise FilterError(f"unknown function {name!r}, known are {', '.join(self.functions)}", position=position)
         self.expect("(")

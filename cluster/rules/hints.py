@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import difflib
 import math
+import re
 from collections.abc import Collection, Iterator
 from fractions import Fraction
 from itertools import combinations
@@ -47,13 +48,14 @@ from cluster.language.terms import condition_of, term_of, tested_term, tree_of_c
 from cluster.language.text import template_of_text
 from cluster.language.tree import Comparison, Membership, StringMatch, Tree
 from cluster.language.zones import split_zones
-from cluster.rules.expression import Aggregate, HowMany, LastTold, LastValue
+from cluster.rules.expression import Aggregate, HowMany, LastTold, LastValue, position_names
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.subscription import read_subscription
 from cluster.wire.results import NAME_ATTRIBUTE
 
 Linear = dict[ValueNode | None, Fraction]
 """The nonzero coefficients of a linear combination, by term. For example, `2*x - 5` is {x: 2, None: -5}."""
+_SWAPPED = re.compile(r"(.*[._])?(lon|long|lng|longitude) (.*[._])?(lat|latitude)", re.IGNORECASE)
 
 
 def subscription_hints(text: str, conditions: Collection[str] | None = None) -> list[str]:
@@ -67,6 +69,12 @@ def subscription_hints(text: str, conditions: Collection[str] | None = None) -> 
     if rule is not None:
         tests += (rule.when, rule.until, rule.only, rule.urgent)
     hints += (hint for test in tests if test is not None for node in walk(test) if (hint := _computation_hint(node)))
+    places = (Placed(node) for node, _ in tree.walk(filter) if isinstance(node, tree.GeoPredicate))
+    hints += (
+        f"the latitude comes first: write {name_text(second)}, {name_text(first)}"
+        for first, second in position_names(*places, *(rule.expressions if rule else ()))
+        if _SWAPPED.fullmatch(f"{first} {second}")
+    )
     conjunctions: list[list[Node]] = [
         [term_of(name).node for one in node.operands if isinstance(one, tree.Predicate) and (name := tested_term(one))]
         for node, _ in tree.walk(filter)

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from cluster.errors import FilterError
+from cluster.language.zones import zones_literal
 from cluster.rules.hints import never_true, subscription_hints
 from cluster.rules.parser import parse_rule
+from tests.support.rules.zones import YARD
 
 PREVIOUS = "includes the current reading; previous(temp) is the value before it"
 
@@ -70,6 +73,10 @@ def test_an_expression_that_can_be_true_gets_no_hint(condition) -> None:
         ("temp < 5 then when temp > 8 per truck", "can never start"),
         ("* then when abs(temp - told(temp)) > 1 and x > 1 per truck", "told() has no value"),
         ("* then when temp > last(temp) per truck", "is never true"),
+        ("near(lon, lat, 60, 24, 500)", "the latitude comes first: write lat, lon"),
+        ("* then when within(gps.lng, gps.lat, 60, 24, 61, 25) per van", "write gps.lat, gps.lng"),
+        ("* then only distance(lon, lat, previous(lon), previous(lat)) > 9 per van", "write lat, lon"),
+        (f"* then when in_zone(Longitude, Latitude, {zones_literal([YARD])}) per van", "write Latitude, Longitude"),
     ],
 )
 def test_what_can_never_work_gets_one_hint(text, hint) -> None:
@@ -93,6 +100,7 @@ def test_what_can_never_work_gets_one_hint(text, hint) -> None:
         "* then only temp != told(temp) per truck",
         "* then when true per truck",
         "true then lifetime 1h",
+        "near(lat, lon, 60, 24, 500) or near(salon, flat, 60, 24, 500)",
     ],
 )
 def test_what_can_work_gets_no_hint(text) -> None:
@@ -113,3 +121,9 @@ def test_what_can_work_gets_no_hint(text) -> None:
 def test_two_fields_of_a_list_may_match_in_different_elements(text, count) -> None:
     hint = "any(p.*.name) and any(p.*.value) can be true for different elements of the list"
     assert subscription_hints(text) == [hint] * count
+
+
+@pytest.mark.parametrize(("text", "remedy"), [("distance(a, b, 1, 2) < 5", "near"), ("in_zone(a, b, 'z')", "within")])
+def test_a_geographic_function_of_rules_in_a_filter_names_the_remedy(text, remedy) -> None:
+    with pytest.raises(FilterError, match=f"after 'then'; in a filter, use {remedy}"):
+        subscription_hints(text)
