@@ -7,6 +7,7 @@ the pair. `geo.is_position` decides whether a pair is usable.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import product, zip_longest
@@ -24,6 +25,7 @@ _COORDINATE_NAME = re.compile(r"lat(?:itude?)?|lon(?:gitude?|g)?|lng", re.IGNORE
 _LATITUDE_NAME = re.compile(r"(?i:latitude|latl(?:ng|on)|(?:^|[._])lat$)|[a-z]Lat$")
 _NODES_SEARCHED: Final = 64  # the maximum number of objects and lists in which `unread_position` looks
 _SCALED_MIN: Final = 1000  # a smaller number that is out of range is a marker such as 181 or -200
+_FRACTIONAL: Final = math.inf  # stands for a scaled coordinate that is not whole, and is out of every range
 
 
 class Pair(NamedTuple):
@@ -44,6 +46,8 @@ class Pair(NamedTuple):
         elif not self.has_numbers:
             is_one_field = self.paths[0] == self.paths[1]
             cause = 'is neither "lat,lon" nor a GeoJSON point' if is_one_field else "is not two numbers"
+        elif _FRACTIONAL in self.values:
+            cause = "is not two whole numbers, which `units_per_degree` needs; it may be in degrees already"
         elif is_place(lon, lat):
             cause = "is out of range; latitude and longitude may be swapped"
         elif max(abs(lat), abs(lon)) >= _SCALED_MIN:
@@ -89,7 +93,7 @@ class PositionSources:
             groups.setdefault(path if path in self._whole else _COORDINATE_NAME.sub("*", path), []).append(path)
         return groups
 
-    def degrees(self, name: str, path: str, value: Any) -> Any:
+    def degrees(self, name: str, path: str, value: Any, *, needs_whole: bool = False) -> Any:
         """Convert the value at one of the paths to the coordinate `name`. Return it unchanged if it is no number."""
         one = value
         if path in self._whole:
@@ -98,7 +102,9 @@ class PositionSources:
             one = degrees_of(name, one.strip())
         if type(one) not in (int, float) or not abs(one) < 2**64:
             return str(value) if path in self._whole and type(value) in (int, float) else value  # not a pair
-        return one if self._units == 1 else one / self._units
+        if self._units == 1:
+            return one
+        return _FRACTIONAL if needs_whole and one % 1 else one / self._units
 
     def pairs(self, lookup: Callable[[str], Any]) -> Iterator[Pair]:
         """Yield the pair of each source that a message has. `lookup` returns the value at a path, or ABSENT."""
@@ -106,7 +112,7 @@ class PositionSources:
         def present(name: str, paths: list[str]) -> Iterator[tuple[str, Any]]:
             for path in paths:
                 if (value := lookup(path)) is not ABSENT:
-                    yield path, self.degrees(name, path, value)
+                    yield path, self.degrees(name, path, value, needs_whole=True)
 
         for lats, lons in self._sources:
             for lat, lon in zip_longest(present("lat", lats), present("lon", lons)):
