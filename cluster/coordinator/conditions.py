@@ -188,7 +188,7 @@ class ConditionKeeper:
 
     def _log_retirement(self, by: str, device: Device, name: str) -> None:
         rules = f"the condition {name!r}" if name else "all rules"
-        log_change(self._shared, by, f"retired the device {device!r:.1000} in {rules}")
+        log_change(self._shared, by, f"asked to retire the device {device!r:.1000} in {rules}")
 
     def _store_retired(self, device: Device, at_s: float) -> None:
         others = [one for one in self._shared.stored.retired if one.device != device]

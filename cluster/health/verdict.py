@@ -479,7 +479,7 @@ def _sink_warnings(status: Mapping[str, Any]) -> list[Fault]:
 class SkippedReadings(NamedTuple):
     readings: int = 0
     reason: str = ""
-    """The most frequent reason, as text for users."""
+    """The most frequent reason, as text for users. It begins with "most often" if there are others."""
     are_all: bool = False  # whether the condition has used no reading at all
 
 
@@ -494,7 +494,8 @@ def skipped_by_condition(heartbeats: Iterable[Mapping[str, int]]) -> dict[str, S
             elif key.startswith(USED_GAUGE):
                 used.add(key.removeprefix(USED_GAUGE))
     return {
-        name: SkippedReadings(one.total(), one.most_common(1)[0][0], name not in used) for name, one in counts.items()
+        name: SkippedReadings(one.total(), "most often, " * (len(one) > 1) + one.most_common(1)[0][0], name not in used)
+        for name, one in counts.items()
     }
 
 

@@ -10,7 +10,7 @@ from cluster.config import Config, FoldingSettings
 from cluster.connection_point.conditions import edits
 from cluster.connection_point.conditions.running import RECEIVE_WINDOW
 from cluster.errors import RefusedError
-from cluster.health.verdict import warnings_in
+from cluster.health.verdict import SKIPPED_GAUGE, skipped_by_condition, warnings_in
 from cluster.testing import LocalCluster
 from cluster.wire.results import SCOPE_ATTRIBUTE
 from tests.support.conversation import simulated
@@ -189,3 +189,8 @@ async def test_skipped_readings_are_listed_and_health_warns_until_one_is_used():
         await client.publish({"station": 1, "x": 0})
         while warnings_in(await cluster.admin.status()):
             await asyncio.sleep(0.05)
+
+
+def test_the_main_reason_is_not_given_for_all_skipped_readings():
+    heartbeats = [{f"{SKIPPED_GAUGE}no key:c": 3}, {f"{SKIPPED_GAUGE}too late:c": 2}]
+    assert skipped_by_condition(heartbeats)["c"][:2] == (5, "most often, no key")

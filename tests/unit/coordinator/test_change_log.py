@@ -117,3 +117,8 @@ def test_every_name_is_logged_and_none_can_forge_a_line():
     assert len(lines) == 3
     assert all(line.isprintable() for line in lines)
     assert all(repr(name) in "".join(lines) for name in names)
+
+
+def test_a_retirement_is_logged_as_a_request_because_no_rule_may_know_the_device():
+    (line,) = request(Control(layers()).serve(), "conditions", action="retire", device={"zone": "B"})
+    assert "asked to retire the device {'zone': 'B'} in all rules" in line
