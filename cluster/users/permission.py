@@ -344,7 +344,7 @@ def role_warnings(roles: Mapping[str, Role]) -> list[str]:
 
 
 def mixes_own_and_common(receive: str) -> bool:
-    """Return whether only `{user}` tells a filter's users apart, and some messages match for all of them."""
+    """Return whether only `{user}` distinguishes a filter's users, and some messages match for all of them."""
     if USER not in receive or attributes_in(strings_in(receive)):
         return False
     lists = (node.values for node, _ in walk(tree_of(receive) or EVERYTHING) if isinstance(node, Membership))

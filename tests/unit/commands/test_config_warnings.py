@@ -38,7 +38,8 @@ def test_only_aggregates_without_stamps_are_reported(tmp_path):
 
 def test_the_key_and_the_number_of_positions_are_printed(tmp_path):
     (tmp_path / "s.csv").write_text("No.,Station,Latitude,Longitude\n1,shed,40.42,-3.71\n2,van,,\n")
-    said = "2 devices, 1 with a position. A message finds its row by the attribute 'station', such as 'shed'"
+    said = "2 devices, 1 with a position (latitude 40.42 to 40.42, longitude -3.71 to -3.71)."
+    said += " A message finds its row by the attribute 'station', such as 'shed'"
     assert said in checked(tmp_path, "mqtt: {devices: s.csv}")
 
 

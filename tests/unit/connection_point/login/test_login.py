@@ -48,6 +48,7 @@ def test_a_login_is_welcomed_with_the_limits_in_force() -> None:
         now_us=welcome.now_us,
         groups=True,
         repeats_ends=True,
+        delays=True,
         **dict.fromkeys(features, True),
     )
     assert edge.to_peers() == [(COORDINATOR_PEER, SessionOpened("lab", edge.key(connection), 5, NOW_US))]
