@@ -66,8 +66,7 @@ def end_clients(message: ChangeSessions, parts: Parts) -> None:
 
 def drop_idle_indexes(table: ClientTable, now_ms: int) -> None:
     """Only the caller knows when a deletion has ended at all connection points."""
-    if table.indexes:
-        table.indexes = {prefix: one for prefix, one in table.indexes.items() if now_ms < one.used_ms + INDEX_MS}
+    table.indexes = {prefix: one for prefix, one in table.indexes.items() if now_ms < one.used_ms + INDEX_MS}
 
 
 def _next_batch(request: EndClients, parts: Parts) -> tuple[list[Session], str | None]:

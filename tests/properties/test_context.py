@@ -64,14 +64,17 @@ def test_a_template_matches_what_its_values_written_out_do_in_filters_and_in_rul
         assert text_of(template) == text
         assert len(names_in(text)) == text.count("$v")
         rule = ExpressionParser(expression_text(ExpressionParser(text).condition())).condition()
-        holds = RowMemory(limit=1, context=context).compile(rule)
+        memory = RowMemory(rule, limit=1, context=context)
+        holds = memory.compile(rule)
         exact, wide = bound(template, context), widest(template)
         for _ in range(15):
             reading = random_attributes(rng)
             expected = evaluate(meant, reading)
             assert bool(evaluate(exact, reading)) == bool(expected), (text, context, reading)
-            assert holds(reading, []) is expected, (text, context, reading)
             assert evaluate(wide, reading) or not expected
+            while (without := memory.without_lost_fixes(reading)) != reading:  # for a rule, they are null
+                reading = without
+            assert holds(reading, []) is evaluate(meant, reading), (text, context, reading)
 
 
 @pytest.mark.full(after=3)
