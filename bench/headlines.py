@@ -31,7 +31,7 @@ COMMANDS = {
     "topics": "bench.devices --table busy fan-out lone --brokers mosquitto kittiwake --seconds 8",
     "replay": "bench.replay",
     "scaling": "bench.sweep --workload mqtt --sizes w1 w8 --rounds 5 --mosquitto",
-    "production": f"bench.sweep {PRODUCTION} --sizes w1 w8 --devices 1000 --rounds 5 --mosquitto",
+    "production": f"bench.sweep {PRODUCTION} --sizes w1 w8 --devices 1200 --rounds 5 --mosquitto",
 }
 SMALL = {
     "filters": "--clients 20 --filters 4 --rates 100 --seconds 0.5",

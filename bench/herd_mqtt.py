@@ -45,7 +45,7 @@ from bench.devices.clients import CONNECT, SUBSCRIBE, mqtt_packet, mqtt_text
 from bench.devices.load import CONNECTING, LAST_S
 from bench.fleet.load import FleetDevice
 from bench.recovery.report import finite, quantiles
-from bench.sweep.devices import SECRET, USERS
+from bench.sweep.logins import SECRET, USERS
 
 GOAL_MS = 1000
 WITNESS_PER_S, WITNESS_KEEP_ALIVE_S = 100, 2

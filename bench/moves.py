@@ -46,7 +46,8 @@ from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.common.process import is_actor, process_tree, processor_s, run
 from bench.sweep.clients import SweepError
-from bench.sweep.devices import CONDITIONS, USERS, Devices
+from bench.sweep.devices import CONDITIONS, Devices
+from bench.sweep.logins import users_document
 
 CASES = "tls", "tls_nat", "tcp"
 SUBSCRIBERS = 4
@@ -146,7 +147,8 @@ async def _sessions(broker: RunningBroker) -> list[int]:
 
 async def measure(options: argparse.Namespace, checkout: Path, case: str, directory: str) -> dict[str, float]:
     """Run one round. Raises SweepError."""
-    write_users(Path(directory, "users.yaml"), json.dumps(USERS))
+    devices = Devices(options.devices, SUBSCRIBERS, is_persistent=True).publishers
+    write_users(Path(directory, "users.yaml"), json.dumps(users_document(devices)))
     tls, sections = None, dict[str, Any](users="users.yaml", conditions=CONDITIONS)
     sections["output"] = {"path": "output", "all": True}
     sections["processes"] = {"split_after_s": NEVER_S, "merge_after_s": NEVER_S}

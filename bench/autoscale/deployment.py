@@ -18,7 +18,8 @@ from bench.common.process import free_ports
 from bench.machines.hosts import COMMAND_S, PUBLIC_ADDRESS, add_public_address
 from bench.machines.site import install, wait_for_ray
 from bench.overload.mqtt.network import Address
-from bench.sweep.devices import CONDITIONS, SECRET, USERS
+from bench.sweep.devices import CONDITIONS
+from bench.sweep.logins import SECRET, USERS
 from bench.sweep.store import share_clock
 
 CREDENTIALS = "fleet", SECRET

@@ -28,7 +28,8 @@ import msgspec
 
 from actors.sinks.sink import SinkRunner
 from bench.sweep.clients import SweepError
-from bench.sweep.devices import SECRET, Devices
+from bench.sweep.devices import Devices
+from bench.sweep.logins import SECRET
 from bench.sweep.processes import TIMEOUT_S, Processes, answer_of, next_command
 from bench.sweep.store import running_store
 from bench.sweep.trial import Trial, configure

@@ -15,8 +15,9 @@ import pytest
 from actors.storage import session_store
 from actors.storage.session_stores import open_sessions
 from bench.sweep import devices
-from bench.sweep.devices import USERS, Devices
+from bench.sweep.devices import Devices, topic_of
 from bench.sweep.generator import AT_ONCE
+from bench.sweep.logins import users_document
 from bench.sweep.size import parse_size
 from bench.sweep.trial import PERSISTENT, Trial, configure
 from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientConnected, ClientReads, OperatorRequest, Store, Tick
@@ -38,7 +39,8 @@ class Workers:
         self.assembly = Assembly(config, self._write, self.now_us, now_ms=lambda: self.now_ms)
         self.assembly.instruct = self._record
         self.settle()
-        users = encode(users_from(msgspec.json.encode(USERS), "users", config.directory))
+        document = msgspec.json.encode(users_document(self.devices.publishers))
+        users = encode(users_from(document, "users", config.directory))
         self.assembly.request(OperatorRequest("users", msgspec.json.encode({"document": users})))
         self.tick()
         self.points = self.assembly.connection_points()
@@ -196,7 +198,7 @@ def test_devices_that_start_at_their_keys_are_spread_evenly_and_agree_with_the_c
     at_home = 0
     for client in workers.devices.publishers:
         sessions = workers.assembly.roles[workers.points[slots[client]]].machine.parts.table.sessions.values()
-        key = key_of_values([f"devices/device-{client}"])
+        key = key_of_values([topic_of(client)])
         at_home += any(key in rule.running_rule.rows for one in sessions for rule in one.rule_subscriptions.values())
     counts = workers.keys()
     assert at_home == sum(min(count, 16) for count in counts)
