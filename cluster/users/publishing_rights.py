@@ -13,6 +13,8 @@ They apply to every part of a publication that subscribers see:
     the topic         must agree with the role's attributes if a payload rule extracts them from topic levels.
     the replacing key must be one of the user's topics, or is made private to the user, if the role restricts topics.
 
+If a role sets nothing and tests only the topic, no payload or property can matter, so each topic is decided once.
+
 A publication that violates the role and cannot be rewritten is refused. That is also so for a split message with one
 such reading. To *bind* a message is to enforce the role on its payload and properties as well as on its attributes.
 """
@@ -29,6 +31,7 @@ import msgspec
 
 from cluster.errors import NotPermittedError
 from cluster.helpers import fast_paths
+from cluster.helpers.empty import NO_SET
 from cluster.language.holds import conjunction_holds, normal_matches
 from cluster.language.inputs import atom_inputs
 from cluster.language.normal import GeoAtom, NormalForm
@@ -55,6 +58,9 @@ READINGS_MAX: Final = 256
 
 Combinations arise when a message has several values for an attribute.
 """
+ALLOWED_TOPICS_MAX: Final = 32
+"""For how many topics a user's permission remembers that it allows them."""
+ALLOWED_TOPIC_CHARACTERS: Final = 256  # a longer topic is not remembered
 
 _TOPIC: Final = "topic"
 _FORWARDED: Final = ("origin.", "edge.")
@@ -71,7 +77,7 @@ class PublishingRights:
 
     __slots__ = (
         *("_appended", "_carries", "_form", "_packed", "_set", "_tested", "_text"),
-        *("_topic", "_topic_form", "_user", "_written", "is_unrestricted", "reserved"),
+        *("_topic", "_topic_form", "_user", "_written", "allowed_topics", "is_unrestricted", "reserved"),
     )
 
     def __init__(self, user: str, form: NormalForm, text: str, values: Mapping[str, Any], *, carries: bool) -> None:
@@ -97,6 +103,20 @@ class PublishingRights:
             tuple(atom for atom in atoms if not isinstance(atom, GeoAtom) and _TOPIC in atom_inputs(atom))
             for atoms in form
         )
+        self.allowed_topics = NO_SET
+        """Some topics for which `allows_topic` is true. They stay valid, because a changed role is a new object."""
+
+    def allows_topic(self, topic: str) -> bool:
+        """Return whether the role sets nothing, tests only the topic, and allows this one."""
+        if topic in self.allowed_topics:
+            return True
+        if self._set or self._tested or not normal_matches(self._form, {_TOPIC: topic}):
+            return False
+        if len(topic) <= ALLOWED_TOPIC_CHARACTERS:
+            if not 0 < len(self.allowed_topics) < ALLOWED_TOPICS_MAX:
+                self.allowed_topics = set()
+            self.allowed_topics.add(topic)
+        return True
 
     def published(self, publication: bytes, payloads: PayloadReader, *, is_mqtt: bool) -> bytes:
         """Authorise and rewrite a publication; see `Permission.published`."""
@@ -117,6 +137,11 @@ class PublishingRights:
             publication = _encode(_decode_raw(publication))
         if self.is_unrestricted:
             return publication
+        if fast_paths.ENABLED and type(topic := values.get(_TOPIC)) is str and self.allows_topic(topic):
+            # A broker has made an MQTT message's content. Any other client's hidden names need the steps below.
+            is_final = len(values) <= payloads.attributes_max if is_mqtt else HIDDEN not in "".join(values)
+            if is_final:
+                return publication  # the topic decides
         has_content = CONTENT in values
         # The attributes of an MQTT message were derived from its payload by a broker: this one, or that of a role with
         # `carry`. Any other client supplies the attributes and the payload separately.

@@ -52,6 +52,7 @@ PATHS = {
     "one-word payload": ("cluster/payloads/reader.py", "values = _read_word("),
     "list payload": ("cluster/payloads/reader.py", "readings = _decode_flat_list(payload)"),
     "described payload": ("cluster/payloads/reader.py", "return [Described({**found"),
+    "allowed topic": ("cluster/users/publishing_rights.py", "return publication  # the topic decides"),
     "appended role values": ("cluster/users/publishing_rights.py", "publication[1:], self._appended)"),
     # Routing and joining
     "packed round": ("cluster/wire/rounds.py", "readings = _encode(runs)"),
@@ -160,6 +161,7 @@ def sdk_publication():
     permission = Permission("user", "role", Role(publish="all", set={"owner": "{user}"}))
     for _ in range(2):
         permission.published(packer.pack({"a": 1}), payloads, is_mqtt=False)
+    Permission("user", "role", Role(publish='topic == "t"')).published(packer.pack({"topic": "t"}))
     list(pack_rows(pa.table({"a": [1]}), packer))
     payloads.describe("t", b'{"a": 1}')
 
