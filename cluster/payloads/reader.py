@@ -65,15 +65,19 @@ _KNOWN_TOPIC_LENGTH: Final = 256
 _OVERHEAD_BYTES: Final = 256  # a margin for the encoding of a publication
 _WORD_BYTES: Final = 16  # the longest payload that `_read_word` takes
 _LITERALS: Final = (b"true", b"false", b"null")
-_BACKSLASH: Final = ord("\\")
+_BACKSLASH, _BRACKET = b"\\["
 _WITHOUT_RULE: Final = TopicMeaning({})
 _NOTHING_FIXED: Final[Mapping[str, Value]] = {}
+_NAME_CHARACTERS: Final = NAME_BYTES // 4  # so many fit, whatever they are
 
-_FlatName = Annotated[str, Meta(min_length=1, max_length=NAME_BYTES // 4)]
+_FlatName = Annotated[str, Meta(min_length=1, max_length=_NAME_CHARACTERS)]
 _FlatValue = Annotated[int, Meta(ge=INTEGER_LOWEST, le=2**63 - 1)] | float | str | bool | None
 _decode_flat = msgspec.json.Decoder(dict[_FlatName, _FlatValue]).decode
 _decode_flat_list = msgspec.json.Decoder(list[dict[_FlatName, _FlatValue]]).decode
-_decode_object = msgspec.json.Decoder(dict).decode
+_Members3 = Annotated[dict[_FlatName, _FlatValue], Meta(min_length=1)]
+_Members2 = Annotated[dict[_FlatName, _FlatValue | _Members3], Meta(min_length=1)]
+_Members1 = Annotated[dict[_FlatName, _FlatValue | _Members2], Meta(min_length=1)]
+_decode_nested = msgspec.json.Decoder(dict[_FlatName, _FlatValue | _Members1]).decode
 _decode_number = msgspec.json.Decoder(int | float).decode
 
 
@@ -97,6 +101,17 @@ def _read_word(payload: bytes, meaning: TopicMeaning) -> dict[str, Value] | None
         return {meaning.value: _decode_number(payload)}
     except JSON_ERRORS:
         return None
+
+
+def _add_leaves(values: dict[str, Value], members: dict[str, Any], prefix: str) -> int:
+    """Add the scalars of an object and of those in it under their paths, and return how many there are."""
+    count = len(members)
+    for name, value in members.items():
+        if type(value) is dict:
+            count += _add_leaves(values, value, f"{prefix}{name}.") - 1
+        else:
+            values[prefix + name] = value
+    return count
 
 
 class PayloadReader:
@@ -236,8 +251,8 @@ class PayloadReader:
             last_object = payload.rfind(b"{")
             if last_object == 0:  # the only brace is the first byte, so nothing is nested
                 values = self._read_flat(payload, capacity)
-            elif last_object > 0 and len(payload) < DECODED_BYTES:
-                values = self._read_nested(topic, payload, capacity, meaning)
+            elif last_object > 0:
+                values = self._read_nested(payload, capacity)
             elif len(payload) <= _WORD_BYTES <= self.string_bytes and capacity > 0 and not content_type:
                 values = _read_word(payload, meaning)
         if not values:
@@ -388,22 +403,21 @@ class PayloadReader:
         check_readings(len(readings), len(readings) * len(topic))
         return readings
 
-    @without_collections
-    def _read_nested(self, topic: str, payload: bytes, capacity: int, meaning: TopicMeaning) -> dict[str, Value] | None:
-        """The fast path for a valid JSON object with nested objects. Return None for any other payload."""
-        try:
-            document = _decode_object(payload)
-        except JSON_ERRORS:
+    def _read_nested(self, payload: bytes, capacity: int) -> dict[str, Value] | None:
+        """Like `_read_flat`, for up to four levels of objects, without lists and empty objects."""
+        if (size := len(payload)) > self.string_bytes or size >= DECODED_BYTES or _BRACKET in payload:
             return None
-        collector = Collector(capacity, self.string_bytes)
-        collector.add_members(document.items())
-        if collector.lists and meaning.lists:
-            collector.expand_lists(self.space_bytes(topic, payload))
-        values = collector.found
-        if values and collector.skipped:
-            values = collector.finish()
-            self._record_skipped(topic, meaning, collector.skipped, collector)
-        return values
+        if _BACKSLASH in payload and b"\\u0000" in payload:
+            return None
+        values: dict[str, Value] = {}
+        try:
+            count = _add_leaves(values, _decode_nested(payload), "")
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return None
+        if not 0 < count == len(values) <= capacity or "topic" in values:  # "a.b" can name two values
+            return None
+        # No path is longer than the payload.
+        return values if size <= NAME_BYTES or max(map(len, values)) <= _NAME_CHARACTERS else None
 
     @without_collections
     def _collect_message(self, collector: Collector, message: _Message) -> tuple[str, int]:
