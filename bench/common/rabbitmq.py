@@ -5,19 +5,32 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from bench.common.brokers import START_S, RunningBroker
 from bench.common.servers import LOOPBACK, find_program, serving, unused_port
+from cluster.config import TlsFiles
 
 INSTALL = ".ci/conda rabbitmq rabbitmq-server:rabbitmq-server"
 SETTINGS = """\
 listeners.tcp = none
 distribution.listener.interface = {host}
-mqtt.listeners.tcp.1 = {host}:{port}
 mqtt.durable_queue_type = quorum
 mqtt.prefetch = 1000
+"""
+_TCP_LISTENER = "mqtt.listeners.tcp.1 = {host}:{port}\n"
+_TLS_LISTENER = """\
+mqtt.listeners.tcp = none
+mqtt.listeners.ssl.1 = {host}:{port}
+mqtt.tcp_listen_options.backlog = 4096
+mqtt.tcp_listen_options.nodelay = true
+ssl_handshake_timeout = 60000
+ssl_options.certfile = {tls.certificate}
+ssl_options.keyfile = {tls.key}
+ssl_options.verify = verify_none
+ssl_options.fail_if_no_peer_cert = false
 """
 
 
@@ -51,15 +64,25 @@ def _environment(directory: str, epmd_port: int) -> dict[str, str]:
     }
 
 
-@contextlib.asynccontextmanager
-async def rabbitmq_broker(directory: str) -> AsyncIterator[RunningBroker]:
-    """Run one node with its data in an empty directory.
+class Node(NamedTuple):
+    broker: RunningBroker
+    variables: dict[str, str]
+    """The environment in which RabbitMQ's tools reach the node."""
 
-    Raises:
-        RuntimeError: The node did not start, or at the end it has no queue, or one that is not a quorum queue.
-    """
+    def check_queues(self) -> None:
+        """Raise RuntimeError if the node has no queue, or one that is not a quorum queue."""
+        command = [find_program("rabbitmqctl"), "list_queues", "--silent", "type"]
+        listed = subprocess.run(command, env=self.variables, capture_output=True, text=True, timeout=START_S)
+        if set(listed.stdout.split()) != {"quorum"}:
+            raise RuntimeError(f"RabbitMQ must have only quorum queues, but lists {listed.stdout + listed.stderr!r}")
+
+
+@contextlib.contextmanager
+def running_node(directory: str, tls: TlsFiles | None = None) -> Iterator[Node]:
+    """Run one node with its data in a directory. Raises RuntimeError if it does not start."""
     port, epmd_port = unused_port(), unused_port()
-    Path(directory, "rabbitmq.conf").write_text(SETTINGS.format(host=LOOPBACK, port=port))
+    settings = SETTINGS + (_TLS_LISTENER if tls else _TCP_LISTENER)
+    Path(directory, "rabbitmq.conf").write_text(settings.format(host=LOOPBACK, port=port, tls=tls))
     Path(directory, "enabled_plugins").write_text("[rabbitmq_mqtt].\n")
     variables = _environment(directory, epmd_port)
     with (
@@ -67,8 +90,12 @@ async def rabbitmq_broker(directory: str) -> AsyncIterator[RunningBroker]:
         serving([find_program("epmd"), "-address", LOOPBACK], (LOOPBACK, epmd_port), env=variables) as epmd,
         serving([find_program("rabbitmq-server"), "-noinput", "+Bd"], (LOOPBACK, port), env=variables) as node,
     ):
-        yield RunningBroker(port, [node.pid], node.pid, helper_pids=(epmd.pid,))
-        command = [find_program("rabbitmqctl"), "list_queues", "--silent", "type"]
-        listed = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=START_S)
-        if set(listed.stdout.split()) != {"quorum"}:
-            raise RuntimeError(f"RabbitMQ must have only quorum queues, but lists {listed.stdout + listed.stderr!r}")
+        yield Node(RunningBroker(port, [node.pid], node.pid, helper_pids=(epmd.pid,)), variables)
+
+
+@contextlib.asynccontextmanager
+async def rabbitmq_broker(directory: str) -> AsyncIterator[RunningBroker]:
+    """Run one node for plain TCP, and check its queues at the end. Raises RuntimeError."""
+    with running_node(directory) as node:
+        yield node.broker
+        node.check_queues()

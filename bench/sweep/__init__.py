@@ -8,6 +8,9 @@
 points, matchers and exit points. A plain third number means copies of one partition; `PxC` means P partitions with C
 copies each. `docs/benchmarks/capacity.md` describes the workloads, slowed time and the results.
 
+In `mqtt-persistent`, each device has its own login, and a role that lets it publish only below its own topic. Mosquitto
+gets the same passwords, and an ACL. `bench.peers` compares one worker with brokers that also sync to disk.
+
 `--baseline DIR` also measures another checkout, so a runner may use only APIs that both checkouts have.
 
 Rebalancing is paused until the condition is divided, because the logins' uneven load would move devices back and forth.
