@@ -1,11 +1,12 @@
 """Measure the README's performance table, with each row's peers in the same run.
 
     uv run python -m bench.headlines                          # on an idle machine; writes bench/headlines.json
+    uv run python -m bench.headlines production peers         # measures only these, and keeps the other results
     uv run python -m tests.docs.generate                      # copies the table to the README and the manual
     uv run python -m bench.headlines --small --to small.json  # only checks that everything runs
 
-The peers are Debian's `mosquitto` and `nats-server`. The file keeps each benchmark's complete output.
-If a benchmark fails, its rows are left out and the exit status is 1.
+The peers are Debian's `mosquitto` and `nats-server`, and those of `bench.peers`. The file keeps each benchmark's
+complete output. If a benchmark fails, its results are left out and the exit status is 1.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ COMMANDS = {
     "replay": "bench.replay",
     "scaling": "bench.sweep --workload mqtt --sizes w1 w8 --rounds 5 --mosquitto",
     "production": f"bench.sweep {PRODUCTION} --sizes w1 w8 --devices 1200 --rounds 5 --mosquitto",
+    "peers": "bench.peers",
 }
 SMALL = {
     "filters": "--clients 20 --filters 4 --rates 100 --seconds 0.5",
@@ -39,6 +41,7 @@ SMALL = {
     "replay": "--readings 5000 --runs 1",
     "scaling": "--devices 100 --rounds 1 --seconds 0.1",
     "production": "--devices 100 --rounds 1 --seconds 0.1",
+    "peers": "--devices 100 --rounds 1 --seconds 0.3 --warm-up 0 --java-warm-up 0",
 }
 """The options that `--small` appends to each command."""
 SCENARIOS = {
@@ -113,6 +116,18 @@ def _scaling_rows(found: dict[str, Any]) -> Iterator[Row]:
     )
 
 
+def _with_peers(row: Row, found: dict[str, Any]) -> Row:
+    """Add the results of `bench.peers` to the production row. CPU times compare with one process in that run."""
+    us = {name: _number(one["cpu_us"][0]) for name, one in found["brokers"].items()}
+    workload, own, _ = row
+    return (
+        workload,
+        f"{own}, which takes {us['kittiwake']} µs of CPU per message",
+        f"by topic, on one core, without a condition or stored readings: RabbitMQ {us['rabbitmq']} µs and Artemis"
+        f" {us['artemis']} µs, which also sync to disk; Mosquitto {us['mosquitto']} µs, in memory",
+    )
+
+
 ROWS: dict[str, Callable[[dict[str, Any]], Iterator[Row]]] = {
     "filters": _filter_rows,
     "topics": _topic_rows,
@@ -126,8 +141,13 @@ NOT_IN_README = ("scaling",)
 
 def markdown(results: dict[str, Any], without: Collection[str] = ()) -> str:
     """Return the table, after a sentence about the machine. `without` names the runs to leave out."""
-    machine = results["environment"]
-    rows = [row for name, run in results["runs"].items() if name not in without for row in ROWS[name](run["output"])]
+    machine, outputs = results["environment"], {name: run["output"] for name, run in results["runs"].items()}
+    rows = [
+        _with_peers(row, outputs["peers"]) if name == "production" and "peers" in outputs else row
+        for name, rows_of in ROWS.items()
+        if name in outputs and name not in without
+        for row in rows_of(outputs[name])
+    ]
     lines = [
         f"These results were measured on one machine ({machine['processor']}, {machine['cores']} cores,"
         f" Python {machine['python']}), which also ran the clients.",
@@ -139,18 +159,33 @@ def markdown(results: dict[str, Any], without: Collection[str] = ()) -> str:
     return "\n".join(lines)
 
 
+def _kept_runs(path: Path, names: Collection[str], machine: dict[str, Any]) -> dict[str, Any]:
+    """Return the saved runs that are not measured again. Exits if they are from another kind of machine."""
+    if not path.exists() or COMMANDS.keys() <= set(names):
+        return {}
+    saved = json.loads(path.read_text("utf-8"))
+    if different := [key for key in ("processor", "cores", "python") if saved["environment"][key] != machine[key]]:
+        raise SystemExit(f"bench.headlines: {path} differs from this machine in {', '.join(different)}; measure all")
+    return {name: run for name, run in saved["runs"].items() if name not in names}
+
+
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="bench.headlines", description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"some of {', '.join(COMMANDS)} (default: all)")
     parser.add_argument("--to", type=Path, default=RESULTS, metavar="FILE", help="the file for the results")
     parser.add_argument("--small", action="store_true", help="use tiny sizes, whose results mean nothing")
     options = parser.parse_args(arguments)
+    names = options.names or list(COMMANDS)
+    if unknown := [name for name in names if name not in COMMANDS]:
+        parser.error(f"there is no benchmark {unknown[0]}; choose from {', '.join(COMMANDS)}")
     if options.small and options.to.resolve() == RESULTS.resolve():
         raise SystemExit("bench.headlines: --small needs --to, so that its results stay out of the manual")
     if absent := [name for name in ("mosquitto", "nats") if command_of(name) is None]:
         raise SystemExit(f"bench.headlines: every row needs its peer; install {' and '.join(absent)}")
-    results: dict[str, Any] = {"environment": environment(), "runs": {}}
-    for name, full in COMMANDS.items():
-        command, began_s = f"{full} {SMALL[name]}" if options.small else full, time.monotonic()
+    machine = environment()
+    results: dict[str, Any] = {"environment": machine, "runs": _kept_runs(options.to, names, machine)}
+    for name in names:
+        command, began_s = f"{COMMANDS[name]} {SMALL[name]}" if options.small else COMMANDS[name], time.monotonic()
         words = [sys.executable, "-m", *command.split(), "--json"]
         done = subprocess.run(words, cwd=THIS_CHECKOUT, stdout=subprocess.PIPE, text=True)
         print(f"{command}: exit status {done.returncode} after {time.monotonic() - began_s:.0f} s", file=sys.stderr)
@@ -160,7 +195,7 @@ def main(arguments: list[str] | None = None) -> int:
         results["runs"][name] = {"command": command, "output": json.loads(done.stdout)}
         options.to.write_text(json.dumps(results, indent=1) + "\n")  # an interrupted sitting keeps its finished runs
     print(markdown(results))
-    return int(len(results["runs"]) < len(COMMANDS))
+    return int(not results["runs"].keys() >= set(names))
 
 
 if __name__ == "__main__":
