@@ -37,7 +37,7 @@ class DeviceCosts(NamedTuple):
 
 PLAIN = DeviceCosts(memory_bytes=13_000, return_s=3.2e-3, extra_message_s=0.0)
 TLS = DeviceCosts(memory_bytes=35_000, return_s=7.1e-3, extra_message_s=7e-5)
-"""The extra time includes the hop to the device's key, because a TLS socket cannot move there."""
+"""The times are for a 2 GHz Xeon, like the model's defaults."""
 WORKER_BYTES, FLEET_BYTES = 300_000_000, 600
 """The memory of each worker: a fixed part, and a part for each device of the whole fleet."""
 
