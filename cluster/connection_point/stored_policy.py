@@ -19,6 +19,7 @@ from cluster.language.limits import FilterLimits
 from cluster.language.queue_policy import BLOCK, DROP_OLDEST, Policy, policy_of
 from cluster.mqtt.subscription_text import SHARED
 from cluster.rules.parser import parse_key
+from cluster.users.permission import Permission
 from cluster.wire.frames import PASSIVE, SHARED_POLICY, Subscribe
 from cluster.wire.groups import KEY_CHARACTERS, Partition, partition_in
 
@@ -75,14 +76,14 @@ def shared_policy(asked: str, scope: str) -> StoredPolicy:
     return parse_policy(f"{group} {name}" if len(name) <= NAME_LENGTH else group)
 
 
-def requested_policy(frame: Subscribe, scope: str, limits: FilterLimits) -> tuple[Policy, StoredPolicy]:
+def requested_policy(frame: Subscribe, permission: Permission, limits: FilterLimits) -> tuple[Policy, StoredPolicy]:
     """Return the queue policy that a client requests, and the policy to store. Raises PolicyError."""
     asked = frame.policy
     if asked.startswith(SHARED_POLICY):
         name = asked[len(SHARED_POLICY) : -1]
         if len(name) > NAME_LENGTH and _key_in(name):  # the stored policy would lose the key
             raise PolicyError(f"a shared subscription with 'per' has at most {NAME_LENGTH} characters")
-        return policy_of(DROP_OLDEST), shared_policy(asked, scope)
+        return policy_of(DROP_OLDEST), shared_policy(asked, permission.group_scope)
     partition = partition_in(asked)
     if partition and (per := partition.per) and (len(per) > KEY_CHARACTERS or parse_key(per) is None):
         raise PolicyError(f"{per[:32]!r} is not a valid key for a partition")

@@ -115,7 +115,9 @@ def _normalised(node: tree.Tree) -> NormalForm:
 
 
 def _rule_cost(rule: ParsedRule | None) -> tuple[int, int]:
-    nodes = () if rule is None else rule.expressions
+    if rule is None:
+        return 0, 0
+    nodes = rule.expressions
     free = FREE_RULE_STEPS + 4 * sum(isinstance(one, Distance) for one in walk(*nodes))  # plain operands cost nothing
     return max(sum(map(steps_of_node, nodes)) - free, 0), sum(map(_passes, nodes))
 

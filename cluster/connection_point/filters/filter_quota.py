@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
 from cluster.config import ClientLimits
+from cluster.helpers.empty import NO_DICT
 from cluster.messages import SubscriptionChange
 from cluster.rules.cost import FREE, Cost, CostAccount, cost_of
 from cluster.rules.parsed import ParsedRule
@@ -57,7 +58,7 @@ class HeldFilters(dict[int, SubscriptionChange]):
         self.size = 0
         self.account: FilterAccount | None = None
         """The user's account that is also charged; None for a condition."""
-        self._charged: dict[int, tuple[Cost, ParsedRule | None]] | None = None  # most sessions have none
+        self._charged: dict[int, tuple[Cost, ParsedRule | None]] = NO_DICT  # most sessions have none
 
     def __setitem__(self, number: int, change: SubscriptionChange) -> None:
         self._grow(change.size - self._size_of(number))
@@ -74,7 +75,7 @@ class HeldFilters(dict[int, SubscriptionChange]):
         if account is not self.account:
             size = self.size
             self._grow(-size)
-            for cost, _ in (self._charged or {}).values():
+            for cost, _ in self._charged.values():
                 if self.account is not None:
                     self.account.costs.count(cost, -1)
                 if account is not None:
@@ -92,17 +93,17 @@ class HeldFilters(dict[int, SubscriptionChange]):
         account = self.account
         if account is None:
             return None
-        growth = sum(len(form) - self._size_of(number) for number, form in forms.items())
+        growth, changes = 0, []
+        for number, form in forms.items():
+            growth += len(form) - self._size_of(number)
+            former, rule = self._charged.get(number, _UNCHARGED)
+            changes.append((former, cost_of(form, rules.get(number, rule))))
         if limit is not None and growth > 0 and account.size + growth > limit:
             account.is_full = True
             return (
                 f"this user's filters take {account.size:,} bytes and this needs {growth:,} more, but the role's "
                 f"limits.filter_bytes is {limit:,}: close subscriptions or durable sessions, or raise the limit"
             ), limit
-        changes = [
-            (self._cost_of(number), cost_of(form, rules[number] if number in rules else self._rule_of(number)))
-            for number, form in forms.items()
-        ]
         return account.costs.refusal(changes, "subscriptions")
 
     def fits_twice(self, limit: int | None) -> bool:
@@ -126,11 +127,8 @@ class HeldFilters(dict[int, SubscriptionChange]):
             self.account.costs.count(cost, 1)
             self.account.costs.count(former, -1)
 
-    def _cost_of(self, number: int) -> Cost:
-        return self._charged.get(number, _UNCHARGED)[0] if self._charged else FREE
-
     def _rule_of(self, number: int) -> ParsedRule | None:
-        return self._charged.get(number, _UNCHARGED)[1] if self._charged else None
+        return self._charged.get(number, _UNCHARGED)[1]
 
     def _size_of(self, number: int) -> int:
         return self[number].size if number in self else 0

@@ -8,6 +8,7 @@ from __future__ import annotations
 import copy
 from typing import Generic, NamedTuple, TypeVar, cast
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.conditions.definition import (
@@ -32,7 +33,7 @@ from cluster.users.permission import Permission
 from cluster.wire.frames import Define
 
 
-class ParsedSubscription(NamedTuple):
+class ParsedSubscription(Struct, frozen=True):
     """The result of parsing and normalising a subscription's text."""
 
     merges: int
@@ -50,7 +51,7 @@ class ParsedSubscription(NamedTuple):
     """The filter's tree, including any `$names`; None for a shared rule."""
 
 
-class FilterTask(NamedTuple):
+class FilterTask(Struct, frozen=True):
     """A task that parses a subscription's text and normalises it under a user's permission."""
 
     text: str
@@ -167,7 +168,7 @@ class FilterJob(Generic[Result]):
 
 
 def permitted_form(filter: Filter, permission: Permission, limits: FilterLimits) -> bytes:
-    """Return the encoded normal form of a filter combined with the user's permission. Raises FilterError."""
-    if not permission.user and permission.unrestricted_receive:
+    """Combine a filter that was read under `limits` with the user's permission, and encode it. Raises FilterError."""
+    if permission.unrestricted_receive and permission.filter_limits(limits) is limits:
         return encode_normal(filter.normal_form)
     return encode_normal(permission.joined(filter.tree, limits))

@@ -192,14 +192,15 @@ class PendingChanges:
         change, `request` is what to answer, and `closed` is the client's number for a subscription that it closes.
         """
         self._table.recounted.add(session)
-        self._table.shared_rules.update(session, subscription & SUBSCRIPTION_MASK, normal_form)
-        self._on_change(session, subscription & SUBSCRIPTION_MASK)
+        number = subscription & SUBSCRIPTION_MASK
+        self._table.shared_rules.update(session, number, normal_form)
+        self._on_change(session, number)
         if normal_form is not None and _REMOVED in normal_form:
             self._on_uplink()
         owner = self._table.sessions.get(session)
-        member = None if owner is None or normal_form is None else group_member(owner, subscription & SUBSCRIPTION_MASK)
+        member = None if owner is None or normal_form is None else group_member(owner, number)
         change = SubscriptionChange(self.number(), subscription, normal_form, member)
-        former = None if owner is None else owner.subscriptions.held.get(subscription & SUBSCRIPTION_MASK)
+        former = None if owner is None else owner.subscriptions.held.get(number)
         size = change.size + (0 if former is None else former.size)
         pending = self.in_flight[change.change] = PendingChange(session, request, closed, size, change)
         # Only a change that can take matches away is gated, since additional matches wait for the disk anyway. Any

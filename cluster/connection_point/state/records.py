@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import msgspec
 import numpy as np
 
 from cluster.connection_point.durable.session import DurableSession
@@ -173,8 +174,7 @@ class Connection:
         return None if self.ends_ms is None else max(0, self.ends_ms - now_ms)
 
 
-@dataclass(slots=True)
-class PendingChange:
+class PendingChange(msgspec.Struct, gc=False):
     """A subscription change that the matchers have not confirmed."""
 
     session: int

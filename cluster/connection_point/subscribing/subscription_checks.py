@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple
+
+import msgspec
 
 from cluster.config import Config
 from cluster.connection_point.clients.refusal_log import RefusalLog
@@ -42,7 +43,7 @@ CONDITION_US = 3
 """Estimated CPU time to check whether a role may receive one condition's results, in microseconds."""
 
 
-class AcceptedSubscription(NamedTuple):
+class AcceptedSubscription(msgspec.Struct, frozen=True):
     """A validated Subscribe request."""
 
     filter: str
@@ -140,7 +141,7 @@ class SubscriptionChecks:
     def _check_count(self, session: Session, number: int) -> None:
         held, limit = session.subscriptions.held, self._limit(session)
         count = len(held)
-        if self._counts_by_kind(session, number):
+        if count >= limit and self._counts_by_kind(session, number):
             count = sum(one & FETCHER_BIT == number & FETCHER_BIT for one in held)
         if number not in held and count >= limit:
             self._counters["refused_subscriptions"] += limit < self._limits.subscriptions
@@ -156,7 +157,7 @@ class SubscriptionChecks:
     def _accept(self, session: Session, frame: frames.Subscribe, parsed: ParsedSubscription) -> AcceptedSubscription:
         """Validate the queue policy, filter and rule for this session. Raises PolicyError or FilterError."""
         limits = self._receive_permissions.limits
-        policy, stored_policy = requested_policy(frame, session.permission.group_scope, limits)
+        policy, stored_policy = requested_policy(frame, session.permission, limits)
         if not frame.wakes and self._table.is_mqtt(session):
             # This subscription matches nothing. It only records that the client has asked for a source's wanted flag.
             parsed = ParsedSubscription(merges=0, filter=frame.filter, normal_form=encode_normal(NOTHING))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 
+import msgspec
+
 from cluster.connection_point.clients.drop_reports import DropReports
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
@@ -89,7 +91,7 @@ class SubscriptionIntake:
 
     def _open(self, session: Session, frame: frames.Subscribe, accepted: AcceptedSubscription) -> None:
         """Open or update the subscription, and send it to the matchers."""
-        filter, rule, normal_form, contextual, policy, stored_policy, _ = accepted
+        filter, rule, normal_form, contextual, policy, stored_policy, _ = msgspec.structs.astuple(accepted)
         subscriptions = session.subscriptions
         wants_retained = asks_for_retained = frame.initial == INITIAL_VALID and frame.number not in subscriptions.held
         text = self._rule_runner.start_lifetime(session, frame.number, frame.filter)

@@ -5,11 +5,12 @@ import pytest
 from cluster.connection_point.stored_policy import NAME_LENGTH, parse_policy, part_policy, requested_policy
 from cluster.errors import PolicyError
 from cluster.language.limits import DEFAULT_LIMITS
+from cluster.users.permission import EVERYTHING_ALLOWED
 from cluster.wire.frames import Subscribe
 
 
 def requested(text, *, wakes=True):
-    return requested_policy(Subscribe(1, 0, "a > 1", text, wakes=wakes), "role", DEFAULT_LIMITS)[1]
+    return requested_policy(Subscribe(1, 0, "a > 1", text, wakes=wakes), EVERYTHING_ALLOWED, DEFAULT_LIMITS)[1]
 
 
 @pytest.mark.parametrize("text", ["block", "latest_per_key(a)", "block partition 3/12 per truck"])
