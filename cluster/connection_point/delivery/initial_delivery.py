@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 
 from cluster.config import Config
 from cluster.connection_point.clients.sweep import Sweep
@@ -30,6 +30,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Log, RetainedPublication
+from cluster.wire.frames import NotifyValid
 from cluster.wire.sequences import Key, Watermarks
 
 SERVED_AT_ONCE = 32
@@ -84,22 +85,30 @@ class InitialDelivery:
 
     def give(self, number: int, session: Session) -> None:
         """Write retained messages to the client while it has credit, and request further pages."""
-        for initial in _being_served(session):
-            if not session.outbox.flight.credit:
+        searches, flight = self._retained.searches, session.outbox.flight
+        # Each step runs for several subscriptions before the next one. That is much faster than all steps for one
+        # subscription after another, because a short loop stays in the processor's caches.
+        for initials in _being_served(session):
+            if not flight.credit:
                 return
-            self._retained.searches.ask_more(number, initial)
-            while not initial.needs_page and (credit := session.outbox.flight.credit):
-                if self._write_some(session, initial, credit):
-                    self._retained.searches.forget(number, initial)
-                    del session.subscriptions.serving[initial.number]
-                    session.subscriptions.remember_retained(initial.unsettled())
-                    if not initial.prune(self._last_live(session)):
-                        _end(session, initial.number)
-                    break
-                self._retained.searches.ask_more(number, initial)
+            for initial in initials:
+                searches.ask_more(number, initial)
+            frames: list[NotifyValid] = []
+            for initial in initials:
+                while not initial.needs_page and (credit := flight.credit):
+                    if self._frame_some(session, initial, credit, frames):
+                        searches.forget(number, initial)
+                        del session.subscriptions.serving[initial.number]
+                        session.subscriptions.remember_retained(initial.unsettled())
+                        if not initial.prune(self._last_live(session)):
+                            _end(session, initial.number)
+                        break
+                    searches.ask_more(number, initial)
+            for frame in frames:
+                self._out.write(session, frame)
 
-    def _write_some(self, session: Session, initial: Initial, credit: int) -> bool:
-        """Write one frame of buffered retained messages; return whether the subscription now has all of them."""
+    def _frame_some(self, session: Session, initial: Initial, credit: int, frames: list[NotifyValid]) -> bool:
+        """Add one frame of buffered retained messages; return whether the subscription now has all of them."""
         batch, skipped = self._take(session, initial, min(credit, PAGE_MESSAGES))
         self._mark(session.queue, (*batch, *skipped))
         if session.guard is not None:
@@ -110,7 +119,7 @@ class InitialDelivery:
             self._rule_runner.take_retained(session, initial.number, batch, last=is_last)
             batch = []
         if batch or is_last:
-            self._out.write(session, frame_of(initial.number, batch, last=is_last))
+            frames.append(frame_of(initial.number, batch, last=is_last))
         if batch:
             self._counters["valid_given"] += len(batch)
             # as `Chunk.size` counts
@@ -119,7 +128,7 @@ class InitialDelivery:
 
     def queue(self, number: int, session: Session, durable: DurableSession) -> None:
         """Add retained messages to a durable session's queue while it has capacity, and request further pages."""
-        for initial in _being_served(session):
+        for initial in chain.from_iterable(_being_served(session)):
             is_served = self._queue_some(session, durable, initial)
             while (
                 not is_served
@@ -207,8 +216,8 @@ def _end(session: Session, number: int) -> None:
         initials.clear()  # frees the hash table
 
 
-def _being_served(session: Session) -> Iterator[Initial]:
-    """Yield the subscriptions whose turn it is to fetch retained messages.
+def _being_served(session: Session) -> Iterator[list[Initial]]:
+    """Yield batches of the subscriptions whose turn it is to fetch retained messages.
 
     These are the session's first SERVED_AT_ONCE searching subscriptions. When one finishes, the next takes its place.
     """
@@ -219,7 +228,7 @@ def _being_served(session: Session) -> Iterator[Initial]:
         if not unvisited:
             return
         visited.update(initial.number for initial in unvisited)
-        yield from unvisited
+        yield unvisited
 
 
 def _wanted(session: Session, initial: Initial) -> Callable[[RetainedPublication], bool] | None:

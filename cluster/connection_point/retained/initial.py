@@ -20,7 +20,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
 from types import MappingProxyType
 
 import msgspec
@@ -46,13 +45,12 @@ It exceeds the default `timing.machine_lost_ms`, so that a recovery starts befor
 """
 
 
-@dataclass(slots=True)
-class PartialAnswer:
+class PartialAnswer(msgspec.Struct):
     """The progress of a paginated search for retained messages at one connection point."""
 
     after: EntryId | None
     """The id after which the next page starts."""
-    buffer: deque[RetainedPublication] = field(default_factory=deque)
+    buffer: deque[RetainedPublication] = msgspec.field(default_factory=deque)
     ended: bool = False  # whether the last page has arrived
     query: int | None = None
     """The id of the pending request, if any."""

@@ -19,6 +19,7 @@ from cluster.connection_point.retained.search import RetainedSearch
 from cluster.connection_point.retained.store import EntryId, RetainedStore
 from cluster.errors import CodecError
 from cluster.language import decode_normal
+from cluster.language.computations import TERM_BYTES
 from cluster.language.inputs import extra_work
 from cluster.messages import FindRetained, FoundRetained, RetainedPublication
 from cluster.messages.retained import RetainedSearches
@@ -81,8 +82,10 @@ class Searches:
 
     def received(self, sender: int, content: FindRetained | FoundRetained | RetainedSearches) -> None:
         match content:
-            case FindRetained(query, after, normal_form, wait_after):
-                self._running[sender, query] = _search(sender, normal_form, after, wait_after)
+            case FindRetained():  # patterns with arguments are slow
+                self._running[sender, content.query] = _search(
+                    sender, content.normal_form, content.after, content.wait_after
+                )
             case FoundRetained():
                 self._on_page(content)
             case RetainedSearches(messages):
@@ -192,7 +195,8 @@ def _search(requester: int, normal_form: bytes, after: EntryId | None, wait_afte
         form = decode_normal(normal_form)
     except CodecError as error:
         raise AssertionError(f"connection point {requester} asks with {error}") from error
-    cost = 1 + len(normal_form) // LOOKS_BYTES + extra_work(form) // LOOKS_OPERATIONS
+    operations = extra_work(form) if normal_form.find(TERM_BYTES) >= 0 else 0
+    cost = 1 + len(normal_form) // LOOKS_BYTES + operations // LOOKS_OPERATIONS
     search = RetainedSearch(
         form, after, most=PAGE_MESSAGES, most_bytes=PAGE_BYTES, most_looked_at=PAGE_LOOKS, cost=cost
     )

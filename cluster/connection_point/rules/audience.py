@@ -127,10 +127,13 @@ def addressed_retained(
     session: Session, number: int, publications: list[RetainedPublication]
 ) -> list[RetainedPublication]:
     """Return the retained messages without the results and records that the subscription must not receive."""
-    if not _is_ngsi_server(session):
-        parts = ((one, _public_part(one.publisher, one.payload)) for one in publications)
-        publications = [one if part is one.payload else replace(one, payload=part) for one, part in parts if part]
-    return [one for one in publications if _is_for(session, number, one.publisher, one.payload)]
+    kept = []
+    for one in publications:
+        if one.publisher == SERVER_CLIENT_ID and not _is_ngsi_server(session):
+            one = replace(one, payload=_public_part(one.publisher, one.payload))
+        if one.payload and _is_for(session, number, one.publisher, one.payload):
+            kept.append(one)
+    return kept
 
 
 def _is_ngsi_server(session: Session) -> bool:

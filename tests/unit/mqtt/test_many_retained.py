@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+import sys
+from collections import Counter
+from itertools import groupby
+
 import pytest
 
 from cluster.config import Flow
+from cluster.connection_point.delivery.initial_delivery import SERVED_AT_ONCE
+from cluster.connection_point.filters.filter_task import FilterTask
 from cluster.connection_point.retained import search
+from cluster.connection_point.retained.initial import Initial
 from cluster.helpers import fast_paths
+from cluster.language import FilterLimits
 from cluster.matcher.machine import Matcher
 from cluster.messages import ClientConnected
+from cluster.mqtt.delivering import Delivering
 from cluster.mqtt.packets import (
     ConnectPacket,
     Properties,
@@ -18,6 +27,8 @@ from cluster.mqtt.packets import (
     SubscribePacket,
     TopicRequest,
 )
+from cluster.users.document import Limits, Role
+from cluster.users.permission import Permission
 from tests.support.mqtt.many_devices import Fleet
 
 SERVER = 9
@@ -60,6 +71,54 @@ def test_each_subscription_reads_only_its_own_retained_message(expiry_s, monkeyp
     wanted = [*topics[:50], *(topic.replace("state", "+") for topic in topics[50:100])]
     assert subscribe(fleet, wanted, expiry_s) == dict.fromkeys(topics[:100], b"1")
     assert len(read) <= 100
+
+
+def calls_during(action):
+    """Count the calls of Python functions by name, without comprehensions, which only Python 3.11 calls."""
+    calls = Counter()
+
+    def count(frame, event, _):
+        if event == "call" and not frame.f_code.co_name.endswith("comp>"):
+            calls[frame.f_code.co_qualname] += 1
+
+    sys.setprofile(count)
+    try:
+        action()
+    finally:
+        sys.setprofile(None)
+    return calls
+
+
+def test_a_plain_subscription_pays_nothing_for_groups_rules_and_terms():
+    fleet = Fleet(1)
+    topics = [f"house/{number}/state" for number in range(200)]
+    retain(fleet, topics)
+    calls = calls_during(lambda: subscribe(fleet, topics))
+    assert len(fleet.got(SERVER)) == len(topics)
+    assert calls["RetainedSearch.step"] == len(topics)
+    assert not calls.keys() & {"Permission.group_scope", "walk", "extra_work", "_public_part"}
+    assert calls.total() < 285 * len(topics)
+
+
+def test_subscriptions_are_searched_in_batches_and_answered_in_order(monkeypatch):
+    fleet = Fleet(1)
+    topics = [f"house/{number}/state" for number in range(SERVED_AT_ONCE)]
+    retain(fleet, topics[::-1])
+    steps = []
+    for owner, name in (search.RetainedSearch, "step"), (Initial, "take"), (Delivering, "notify_retained"):
+        original = getattr(owner, name)
+        monkeypatch.setattr(owner, name, lambda *all, name=name, run=original: steps.append(name) or run(*all))
+    assert list(subscribe(fleet, topics)) == topics
+    assert [name for name, _ in groupby(steps)] == ["step", "take", "notify_retained"]
+
+
+@pytest.mark.parametrize(("conjunctions", "normalised"), [(None, 1), (16, 2)])
+def test_a_user_who_may_receive_all_normalises_again_only_for_a_lower_limit(conjunctions, normalised):
+    permission = Permission("maria", "all", Role(receive="all", limits=Limits(conjunctions=conjunctions)))
+    task = FilterTask('topic like "a/%"', permission, FilterLimits())
+    assert calls_during(task.run)["normal_form"] == normalised
+    wide = FilterTask(" or ".join(f"a{number} > 1" for number in range(17)), permission, FilterLimits())
+    assert (wide.run().error is None) == (conjunctions is None)
 
 
 def test_a_retained_message_with_a_long_expiry_replaces_the_old_one():
