@@ -15,13 +15,12 @@ from typing import Any, Final
 
 import msgspec
 
-from cluster.conditions.definition import scope_of
 from cluster.errors import FilterError, FilterNotPermittedError, NotPermittedError, RefusedError
 from cluster.helpers.duration import seconds_of
 from cluster.language.denormalise import tree_of_normal
 from cluster.language.encoding import encode_normal
 from cluster.language.holds import normal_matches
-from cluster.language.inputs import conjunctions_naming, tree_inputs, without_terms
+from cluster.language.inputs import tree_inputs, without_terms
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.normal import NOTHING, NormalForm
 from cluster.language.normalise import normal_form
@@ -75,15 +74,13 @@ class Permission:
         interest: What the user's sources learn about subscriptions: `none`, `wanted` or `filter`.
         publish_form: The user's publish filter as an OR of ANDs. It is empty if the user publishes nothing.
         set_values: The attributes that the role writes into each publication.
-        names_conditions: Whether the role's `receive` tests the attribute `condition`.
-        results: The condition results that the role grants.
         unrestricted_receive: Whether the user may receive everything.
         unrestricted_publish: Whether the user may publish everything, and the role sets no attributes.
     """
 
     __slots__ = (
         *("_given", "_markers", "receive_form", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
-        *("_scope", "attributes", "carries", "client", "defines", "names_conditions", "past", "results"),
+        *("_results", "attributes", "carries", "client", "defines", "past"),
         *("identity", "interest", "publish_form", "set_values", "unrestricted_publish", "unrestricted_receive", "user"),
         *("_template", "acknowledges", "persistent_policy", "_share_within"),
     )
@@ -121,13 +118,22 @@ class Permission:
         self.defines = given.define
         self.acknowledges = given.acknowledge or given.define != NONE
         self._template = given.receive  # with its placeholders
-        self._scope = scope_of(self.receives)  # the id of the receive filter, which marks results computed under it
-        self.names_conditions = bool(conjunctions_naming(self.receive_form, NAME_ATTRIBUTE))
-        self.results = ResultGrants(self.receive_form, self.receives)
+        self._results: ResultGrants | None = None
         self.unrestricted_receive = self.receive_form == EVERYWHERE
         self.unrestricted_publish = self._rights.is_unrestricted
         # Internal clients may write reserved names. A cluster without users cannot distinguish them from others.
         self._markers = () if user in ("", INTERNAL_USER) else markers_of(self._rights.reserved)
+
+    @property
+    def results(self) -> ResultGrants:
+        """The condition results that the role grants. They are derived on first use, because devices ask for none."""
+        if self._results is None:
+            self._results = ResultGrants(self.receive_form, self.receives)
+        return self._results
+
+    @property
+    def names_conditions(self) -> bool:
+        return self.results.names_conditions
 
     @property
     def receives_without_terms(self) -> str:
@@ -176,7 +182,7 @@ class Permission:
         check_tested(tested := tree_inputs(wanted))
         asks_for_results = NAME_ATTRIBUTE in tested
         if self.defines != NONE and asks_for_results:
-            permitted = any_of((permitted, comparison(SCOPE_ATTRIBUTE, "==", self._scope)))
+            permitted = any_of((permitted, comparison(SCOPE_ATTRIBUTE, "==", self.results.scope)))
         try:
             form = normal_form(all_of((permitted, wanted)), limits)
         except FilterError as error:
@@ -202,7 +208,7 @@ class Permission:
             return all(normal_matches(self.receive_form, reading) for reading in readings_in(values))
         if SCOPE_ATTRIBUTE not in values:  # a reading, not a condition's result
             return normal_matches(self.receive_form, values)
-        if values[SCOPE_ATTRIBUTE] == self._scope:
+        if values[SCOPE_ATTRIBUTE] == self.results.scope:
             return True
         return SHARED_ATTRIBUTE not in values and normal_matches(self.results.form, values)
 
@@ -211,7 +217,7 @@ class Permission:
 
         The result is the id of the user's receive filter, and an encoded filter for the permitted results.
         """
-        return None if self.unrestricted_receive else (self._scope, encode_normal(self.results.form or NOTHING))
+        return None if self.unrestricted_receive else (self.results.scope, encode_normal(self.results.form or NOTHING))
 
     @property
     def past_us(self) -> int:

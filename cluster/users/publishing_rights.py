@@ -23,6 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import cache
 from itertools import chain, product
 from math import prod
 from typing import Any, Final
@@ -72,6 +73,12 @@ decode_values = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | Non
 _decode_raw = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 
+@cache
+def _reserved_without(set_by_role: frozenset[str]) -> frozenset[str]:
+    """Return the reserved names for a role without `carry`. Its users share the set."""
+    return INTERNAL | (CARRIED - set_by_role)
+
+
 class PublishingRights:
     """Enforces the publishing side of a user's permission."""
 
@@ -92,17 +99,14 @@ class PublishingRights:
         self._text = text
         self._set = values
         self.is_unrestricted = form == EVERYWHERE and not values
-        self.reserved = INTERNAL if carries else INTERNAL | CARRIED.difference(values)
+        self.reserved = INTERNAL if carries else _reserved_without(CARRIED.intersection(values))
         self._packed = {name: msgspec.Raw(_encode(value)) for name, value in values.items()}  # `set`, encoded
         self._appended = b"".join(_encode(name) + _encode(value) for name, value in values.items())
         # The topic is not part of the payload, so it is not written there.
         self._written = {name: value for name, value in values.items() if name != _TOPIC}
         self._tested = sorted(atom_inputs(*chain(*form)) - values.keys() - {_TOPIC})  # the filter's other names
         self._topic = values[_TOPIC] if is_topic(values.get(_TOPIC)) else None  # the topic that the role forces
-        self._topic_form = tuple(  # the filter reduced to its tests of the topic
-            tuple(atom for atom in atoms if not isinstance(atom, GeoAtom) and _TOPIC in atom_inputs(atom))
-            for atoms in form
-        )
+        self._topic_form: NormalForm | None = None  # the filter reduced to its tests of the topic, on first use
         self.allowed_topics = NO_SET
         """Some topics for which `allows_topic` is true. They stay valid, because a changed role is a new object."""
 
@@ -401,6 +405,11 @@ class PublishingRights:
         return retained_key(f"#{self._user}/{key}") if key else ""
 
     def _is_own_topic(self, key: str) -> bool:
+        if self._topic_form is None:
+            self._topic_form = tuple(
+                tuple(atom for atom in atoms if not isinstance(atom, GeoAtom) and _TOPIC in atom_inputs(atom))
+                for atoms in self._form
+            )
         if _TOPIC in self._set or () in self._topic_form or not self._topic_form:
             return True  # the role does not restrict topics
         if key.startswith((DIGEST_PREFIX, "#")):

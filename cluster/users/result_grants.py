@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from cluster.conditions.definition import per_attributes
+from cluster.conditions.definition import per_attributes, scope_of
 from cluster.language.holds import conjunction_holds
 from cluster.language.inputs import atom_inputs, conjunctions_naming, terms_in
 from cluster.language.normal import (
@@ -60,10 +60,13 @@ _IS_NOTICE: Final = OneOf("what", STATE_NOTICES)
 class ResultGrants:
     """Determines which results of named rules (conditions) a user with a given `receive` filter may see."""
 
-    __slots__ = ("_by_key", "_by_name", "_receives", "form")
+    __slots__ = ("_by_key", "_by_name", "_receives", "form", "names_conditions", "scope")
 
     def __init__(self, receive: NormalForm, receives: str) -> None:
         self._receives = receives
+        self.scope = scope_of(receives)  # the id of the receive filter, which marks results computed under it
+        self.names_conditions = bool(conjunctions_naming(receive, NAME_ATTRIBUTE))
+        """Whether the filter tests the attribute `condition`."""
         self._by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
         self._by_key = [atoms for atoms in receive if _can_be_key(atoms)]
         # Each grant becomes two conjunctions: one for the results, and one for the notices of the same conditions.

@@ -138,11 +138,11 @@ def filled(
     tree: Tree, user: str, client: str = "", attributes: Attributes = NO_ATTRIBUTES, *, is_negated: bool = False
 ) -> Tree:
     """Return the filter tree with its placeholders replaced."""
-    if isinstance(tree, And | Or):
+    if isinstance(tree, (And, Or)):  # faster than a union, which is built in each call
         return type(tree)(tuple(filled(one, user, client, attributes, is_negated=is_negated) for one in tree.operands))
-    if isinstance(tree, Not | IsNotTrue):
+    if isinstance(tree, (Not, IsNotTrue)):
         return type(tree)(filled(tree.operand, user, client, attributes, is_negated=not is_negated))
-    if not isinstance(tree, Comparison | Membership | StringMatch):
+    if not isinstance(tree, (Comparison, Membership, StringMatch)):
         return tree
     test, operand = _unwrapped(tree)
     if operand is not None:
@@ -154,9 +154,8 @@ def filled(
             if isinstance(test, Predicate):
                 return tree_of_condition(with_test(operand, test))
         return _against(min(tree_inputs(tree)), is_negated)
-    strings = _strings_of(tree)
-    lacks_client = not is_topic_level(client) and any(CLIENT in one for one in strings)
-    if lacks_client or not attributes_in(strings) <= attributes.keys():
+    needs_client, needed = _needs(tree)
+    if (needs_client and not is_topic_level(client)) or not needed <= attributes.keys():
         return _against(tree.attribute, is_negated)
     if isinstance(tree, Comparison):
         return Comparison(tree.attribute, tree.operator, filled_value(tree.value, user, client, attributes))
@@ -169,13 +168,21 @@ def filled(
     return StringMatch(tree.attribute, tree.operator, text)
 
 
+@lru_cache(maxsize=8192)
+def _needs(test: Tree) -> tuple[bool, frozenset[str]]:
+    """Return whether a test has the placeholder `{client}`, and the user attributes that it refers to."""
+    strings = _strings_of(test)
+    return any(CLIENT in one for one in strings), frozenset(attributes_in(strings))
+
+
 def _unwrapped(node: Tree) -> tuple[Tree, ValueNode | None]:
     """Split a predicate such as `any(owners) == "{user}"` into its test of constants and the tested expression."""
-    match condition_of(node) if isinstance(node, Predicate) and tested_term(node) else None:
-        case Compared(operator, operand, Constant(value)):
-            return Comparison(TESTED, operator, value), operand
-        case Tested(operand, predicate):
-            return predicate, operand
+    if isinstance(node, Predicate) and tested_term(node):
+        match condition_of(node):
+            case Compared(operator, operand, Constant(value)):
+                return Comparison(TESTED, operator, value), operand
+            case Tested(operand, predicate):
+                return predicate, operand
     return node, None
 
 
