@@ -120,6 +120,8 @@ def parse_secret(text: str) -> StoredSecret:
         secret = StoredSecret(bytes.fromhex(rest))
     else:
         secret = _scrypt(rest) if kind == "scrypt:" else _mosquitto(kind + rest)
+    if not weak and until is None:
+        return secret
     return secret._replace(until_ms=None if until is None else _moment(until), is_weak=bool(weak))
 
 
@@ -130,7 +132,7 @@ def _mosquitto(text: str) -> StoredSecret:
     iterations = int(match[1] or 0)
     if iterations > ITERATIONS_MAX:
         raise ValueError(f"{iterations} iterations, the limit is {ITERATIONS_MAX}")
-    return StoredSecret(base64.b64decode(match[3]), base64.b64decode(match[2]), iterations=iterations)
+    return StoredSecret(binascii.a2b_base64(match[3]), binascii.a2b_base64(match[2]), iterations=iterations)
 
 
 def _scrypt(rest: str) -> StoredSecret:

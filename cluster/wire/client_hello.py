@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from typing import NamedTuple
 
 P_256, TLS_1_3 = 0x17, 0x0304
@@ -9,6 +10,7 @@ SLOW_GROUPS = frozenset({0x18, 0x19, 0x1E, 0x1F, 0x20, 0x21, *range(0x100, 0x105
 """P-384, P-521, X448, the Brainpool curves and the finite fields, which take 5 to 100 times as long as P-256."""
 _GROUPS, _VERSIONS, _RESUMPTION_MODES, _KEY_SHARES = 10, 43, 45, 51  # extension types
 _FIXED_BYTES = 4 + 2 + 32  # the handshake's header, the version and the random number
+_ENTRY = struct.Struct("!HH")  # the type and the length
 
 
 class ClientHello(NamedTuple):
@@ -35,13 +37,13 @@ def read_hello(data: bytes) -> ClientHello | None:
         extensions = _entries(_vector(record, at, 2)[0])
         groups, versions = _numbers(extensions.get(_GROUPS, b"")[2:]), _numbers(extensions.get(_VERSIONS, b"")[1:])
         shares = list(_entries(extensions.get(_KEY_SHARES, b"")[2:]))  # each of the three begins with its length
-    except ValueError:
+    except (ValueError, struct.error):
         return None
     return ClientHello(groups, shares if TLS_1_3 in versions else None, _RESUMPTION_MODES in extensions)
 
 
 def _numbers(data: bytes) -> list[int]:
-    return [int.from_bytes(data[at : at + 2]) for at in range(0, len(data), 2)]
+    return list(struct.unpack(f"!{len(data) // 2}H", data))
 
 
 def _vector(data: bytes, at: int, length_bytes: int) -> tuple[bytes, int]:
@@ -57,6 +59,9 @@ def _entries(data: bytes) -> dict[int, bytes]:
     """Split a list whose entries have a type, a length and content."""
     found, at = {}, 0
     while at < len(data):
-        kind = int.from_bytes(data[at : at + 2])
-        found[kind], at = _vector(data, at + 2, 2)
+        kind, size = _ENTRY.unpack_from(data, at)
+        at += _ENTRY.size + size
+        found[kind] = data[at - size : at]
+    if at > len(data):
+        raise ValueError("incomplete")
     return found
