@@ -28,6 +28,7 @@ from cluster.wire.client_hello import P_256, read_hello
 DAY_S = 86_400
 _SET_TICKET_KEYS, _TICKET_KEY_BYTES = 59, 80  # SSL_CTRL_SET_TLSEXT_TICKET_KEYS, and the size of its argument
 _SET_CACHE_MODE, _CACHE_OFF = 44, 0  # SSL_CTRL_SET_SESS_CACHE_MODE, SSL_SESS_CACHE_OFF
+_SET_MODE, _NO_AUTO_CHAIN = 33, 8  # SSL_CTRL_MODE, SSL_MODE_NO_AUTO_CHAIN
 
 
 class Tickets(Enum):
@@ -65,6 +66,8 @@ class TlsContexts:
                 context.set_ecdh_curve("prime256v1")
             if self._checks_clients and (library := _openssl()):  # TLS 1.2 can also resume by a session ID
                 library.SSL_CTX_ctrl(_pointer(context), _SET_CACHE_MODE, ctypes.c_long(_CACHE_OFF), None)
+            elif library := _openssl():  # without `client_ca`, each handshake would search an empty store for a chain
+                library.SSL_CTX_ctrl(_pointer(context), _SET_MODE, ctypes.c_long(_NO_AUTO_CHAIN), None)
             if tickets is not Tickets.NONE:
                 context.options &= ~ssl.OP_NO_TICKET
                 context.num_tickets = 1

@@ -4,6 +4,7 @@ import contextlib
 import random
 import ssl
 import time
+from ctypes import c_long
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -158,3 +159,16 @@ def test_the_offers_of_real_clients_are_read_and_other_bytes_raise_nothing(site)
         altered = bytearray(data)
         altered[rng.randrange(len(data))] = rng.randrange(256)
         assert isinstance(read_hello(bytes(altered)), ClientHello | None)
+
+
+@pytest.mark.parametrize("source", ["certificate", "client_ca"])
+def test_only_a_port_with_authorities_searches_them_for_its_chain(site, tmp_path, source):
+    middle = Authority(tmp_path, "middle", parent=site.authority)
+    certificate, key = middle.certificate("broker", name="below")
+    site.pair = [str(certificate), str(key)]
+    if source == "certificate":
+        certificate.write_bytes(certificate.read_bytes() + middle.file.read_bytes())
+    worker = site.worker(client_ca=str(middle.file) if source == "client_ca" else None)
+    context = connect(site.device(), worker).server.context  # the device knows only the root
+    mode = tls_contexts._openssl().SSL_CTX_ctrl(tls_contexts._pointer(context), tls_contexts._SET_MODE, c_long(0), None)
+    assert bool(mode & tls_contexts._NO_AUTO_CHAIN) == (source == "certificate")
