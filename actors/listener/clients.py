@@ -247,7 +247,7 @@ class Clients:
     async def _attach(self, accepted: socket.socket, passed: PassedSocket) -> None:
         make, handshakes = self._ports[passed.port]
         client = make()
-        client.is_pinned = passed.is_pinned
+        client.accepted, client.is_pinned = accepted, passed.is_pinned
         if passed.proxied.source:
             client.proxied = passed.proxied
         if passed.state or passed.unread:

@@ -181,7 +181,8 @@ class Handshakes:
         return results
 
     def _report(self, results: Results) -> None:
-        for client, error in results:
+        # Logins go last: the other clients get their replies sooner, and similar work runs faster in a row.
+        for client, error in sorted(results, key=lambda result: result[1] is None):
             self._loop.call_soon(client.handshake_advanced, error)  # separately, so that an exception affects only one
         self._loop.call_soon(self._reported)
 

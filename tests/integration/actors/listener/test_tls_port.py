@@ -483,3 +483,73 @@ async def test_the_steps_that_have_queued_are_reported_together(later, authority
     assert batches == [handshakes.BATCH_MAX, later]
     assert (pauses[0], pauses[-1]) == (0, handshakes.PAUSE_MAX_S), "a lone client waits for nothing"
     shared.close()
+
+
+@conversation
+async def test_the_logins_of_a_batch_follow_its_other_steps_and_keep_their_order(authority):
+    shared = Handshakes(CertificateFiles(TlsFiles(*map(str, authority.certificate(LOOPBACK)))), lambda *_: None)
+    order, errors = [], [None, ssl.SSLWantReadError(), None, ssl.SSLError(), None]
+    clients = [Mock(handshake_advanced=lambda _, number=number: order.append(number)) for number in range(len(errors))]
+    shared._report(list(zip(clients, errors, strict=True)))
+    await until(lambda: len(order) == len(errors))
+    assert order == [1, 3, 0, 2, 4]
+    shared.close()
+
+
+# Session tickets ---------------------------------------------------------------------------------------------------
+
+
+class Device:
+    """A TLS client that chooses which of its records travel together."""
+
+    def __init__(self, context, session=None):
+        self.received, self.sent = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.tls = context.wrap_bio(self.received, self.sent, server_hostname=LOOPBACK, session=session)
+
+    async def connect(self, port):
+        """Run the handshake, but hold its last message back if that needs no reply."""
+        self.reader, self.writer = await asyncio.open_connection(LOOPBACK, port)
+        await self.call(self.tls.do_handshake)
+
+    async def call(self, function):
+        while True:
+            try:
+                return function()
+            except ssl.SSLWantReadError:
+                self.flush()
+                self.received.write(await self.reader.read(1 << 16))
+
+    def flush(self):
+        self.writer.write(self.sent.read())
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+@pytest.mark.parametrize("is_early", [False, True])
+@conversation
+async def test_a_ticket_travels_with_the_reply_to_a_login_that_has_arrived(authority, version, is_early):
+    context = ssl.create_default_context(cafile=authority.file)
+    context.maximum_version = version
+    events, session = [], None
+    files = CertificateFiles(TlsFiles(*map(str, authority.certificate(LOOPBACK))), secret=b"cluster")
+    clients = Clients(events.append, (LOOPBACK, 0), files)
+    _, port = await clients.bind()
+    clients.open()
+    for number in (1, 2):
+        await (device := Device(context, session)).connect(port)
+        if not is_early:  # with Nagle's algorithm, a client sends its login only after a packet from the broker
+            device.flush()
+            await until(lambda number=number: number in clients.sockets)
+            assert not clients.sockets[number].transport._outgoing.pending
+        device.tls.write(b"login")
+        device.flush()
+        await until(lambda number=number: (number, b"login") in [one[:2] for one in events])
+        is_held = bool(clients.sockets[number].transport._outgoing.pending)
+        assert is_held == (is_early and version == ssl.TLSVersion.TLSv1_3)
+        clients.send(number, b"reply")
+        clients.flush()
+        assert await device.call(device.tls.read) == b"reply"
+        assert device.tls.session_reused == (number == 2)
+        session = device.tls.session
+        device.writer.close()
+    clients.close()
+    await asyncio.sleep(0)
