@@ -331,6 +331,12 @@ class Clients:
         """Buffer bytes for a client until the next `flush`."""
         self._out.setdefault(connection, []).append(data)
 
+    def send_all(self, chunks: dict[int, bytes]) -> None:
+        """Like `send`, for many clients."""
+        out = self._out
+        for connection, data in chunks.items():
+            out[connection] = [*out[connection], data] if connection in out else [data]
+
     def flush(self) -> None:
         """Write the buffered bytes, with one write per client."""
         self.gathering.turn_began_us = 0

@@ -85,6 +85,7 @@ from cluster.messages import (
     SealOutput,
     Send,
     SendClient,
+    SendClients,
     ServeClients,
     Spawn,
     Status,
@@ -454,11 +455,13 @@ class Shell:
                 self._postponed.append(instruction)
                 if isinstance(instruction, Disconnect):
                     self.lanes.mute(instruction.member)  # the state machine already regards that process as gone
-            # Fast path for the three most common instructions: `match` is five times slower than isinstance.
+            # Fast path for the most common instructions: `match` is five times slower than isinstance.
             elif isinstance(instruction, Send):
                 self.lanes.send(instruction.peer, instruction.message)
             elif isinstance(instruction, SendClient):
                 self.clients.send(instruction.connection, instruction.data)
+            elif isinstance(instruction, SendClients):
+                self.clients.send_all(instruction.chunks)
             elif isinstance(instruction, Broadcast):
                 self.lanes.broadcast(instruction.peers, instruction.message)
             else:

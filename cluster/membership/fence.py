@@ -38,6 +38,7 @@ from cluster.messages import (
     Log,
     Received,
     SendClient,
+    SendClients,
     Tick,
     Witnesses,
 )
@@ -91,7 +92,7 @@ class Fence:
             return [CloseClient(event.connection)]
         out: list[Instruction] = []
         for instruction in self._role.handle(event):
-            if not isinstance(instruction, SendClient | CloseClient):
+            if not isinstance(instruction, SendClient | SendClients | CloseClient):
                 out.append(instruction)
             elif not self._is_closed:
                 self._held.append(instruction)

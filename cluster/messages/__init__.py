@@ -184,6 +184,7 @@ from cluster.messages.instructions import ResumeClient as ResumeClient
 from cluster.messages.instructions import SealOutput as SealOutput
 from cluster.messages.instructions import Send as Send
 from cluster.messages.instructions import SendClient as SendClient
+from cluster.messages.instructions import SendClients as SendClients
 from cluster.messages.instructions import ServeClients as ServeClients
 from cluster.messages.instructions import Spawn as Spawn
 from cluster.messages.instructions import Stop as Stop

@@ -34,6 +34,12 @@ class SendClient(NamedTuple):
     data: bytes
 
 
+class SendClients(NamedTuple):
+    """One SendClient for each of many connections."""
+
+    chunks: dict[int, bytes]
+
+
 class CloseClient(NamedTuple):
     """Close the client's socket after flushing pending writes."""
 
@@ -300,6 +306,7 @@ Instruction = (
     | Broadcast
     | Connect
     | SendClient
+    | SendClients
     | CloseClient
     | PassClient
     | DivertClients

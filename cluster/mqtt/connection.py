@@ -56,8 +56,8 @@ from cluster.mqtt.packets import (
 )
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.plain_delivery import DirectEncoder, plain_packets
-from cluster.mqtt.plain_reading import PlainReader, puback_ids
-from cluster.mqtt.publishing import MqttPublishing, Reading
+from cluster.mqtt.plain_reading import PlainPublish, PlainReader, puback_ids
+from cluster.mqtt.publishing import MqttPublishing
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.mqtt.reasons import ViolationError, protocol_error
 from cluster.mqtt.subscribing import Subscribing, subscribe_frame
@@ -231,7 +231,7 @@ class MqttConnection:
         was_idle = self._is_idle
         is_fast = was_idle and fast_paths.ENABLED
         plain = is_fast and self._plain.read(data, link.version)
-        if plain and self._publishing.publish(plain[0], plain[1]):  # the packet and its publication
+        if plain and self._publishing.publish(plain[0], plain[2]):  # the packet and its publication
             return False
         self._backlog_bytes += len(data)
         for packet in (is_fast and list(map(PubackPacket, puback_ids(data)))) or self._reader.feed(data):
@@ -244,17 +244,19 @@ class MqttConnection:
         self._handle_waiting()
         return not (was_idle and self._is_idle) or link.is_over or bool(link.to_client or link.to_log)
 
-    def take_reading(self, data: bytes, now_us: int, next_tick: TickTime) -> Reading | None:
-        """Handle bytes like `received` if they are one typical PUBLISH, and return the publication to the caller.
+    def take_reading(self, data: bytes, sequence: int, now_us: int, next_tick: TickTime) -> PlainPublish | None:
+        """Handle bytes like `received` if they are one plain PUBLISH, and return it for the caller to publish.
 
-        Returns None if `received` must handle the bytes.
+        Returns None if `received` must handle the bytes, which must begin with one of READING_HEADS.
+
+        Args:
+            sequence: The publication's number. The broker must have acknowledged all earlier ones.
         """
         link = self.link
         if not self._is_idle or link.is_over or link.to_broker:
             return None
-        link.now_us = now_us
-        self._silent_since = next_tick
-        return self._publishing.take_reading(self._plain, data)
+        link.now_us, self._silent_since = now_us, next_tick
+        return self._publishing.take_reading(self._plain, data, sequence)
 
     def take_pubacks(self, data: bytes, next_tick: TickTime) -> dict[int, int]:
         """Handle a persistent session's read that has only successful PUBACKs; see `Exchanges.end_batch`."""

@@ -15,6 +15,7 @@ from cluster.mqtt.link import MqttSettings
 from cluster.mqtt.packets import PublishPacket
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
+from cluster.payloads.decoded import Value
 from cluster.wire.content import CONTENT, PLAIN_HEADS, payload_attributes
 
 PLAIN_PACKET_BYTES = 2048
@@ -24,6 +25,11 @@ MANY_PUBACKS = 8
 PUBACK_HEAD = b"\x40\2"
 """The start of a PUBACK without a reason code. Only its packet identifier follows."""
 PUBACK_BYTES = 4
+READING_HEADS = b"\x30", b"\x32"
+"""The first byte of an unretained PUBLISH with QoS 0 and with QoS 1."""
+
+PlainPublish = tuple[PublishPacket, dict[str, Value], bytes]
+"""A packet, its attributes and its encoded publication."""
 
 _HEADS = {0x30 | qos << 1 | retain: (head, qos, retain) for head, (qos, retain) in PLAIN_HEADS.items() if qos < 2}
 """For each first byte of a PUBLISH that the fast decoder accepts: (prefix of the stored payload, QoS, retain flag)."""
@@ -52,8 +58,8 @@ class PlainReader:
         longest = min(PLAIN_PACKET_BYTES, settings.packet_bytes, settings.string_bytes // 4)
         self._packet_bytes = longest if settings.attributes > 1 else 0  # 0 disables the fast path
 
-    def read(self, data: bytes, version: int) -> tuple[PublishPacket, bytes] | None:
-        """Return the packet and its encoded publication, or None unless `data` is exactly one simple PUBLISH."""
+    def read(self, data: bytes, version: int) -> PlainPublish | None:
+        """Return None unless `data` is exactly one plain PUBLISH."""
         try:
             head, qos, retain = _HEADS[data[0]]
             size, topic_at = data[1], 2
@@ -84,7 +90,8 @@ class PlainReader:
             content = head + payload.decode()
         except UnicodeDecodeError:
             content = payload_attributes(payload, qos, retain, 4 * self._packet_bytes)[CONTENT]
-        packed = _encode({CONTENT: content, **self._payloads.attributes(topic, payload, 1)})
+        attributes = self._payloads.attributes(topic, payload, 1)
+        packed = _encode({CONTENT: content, **attributes})
         if len(packed) > self._publication_bytes:
             return None
-        return PublishPacket(topic, payload, qos, retain, False, packet_id), packed
+        return PublishPacket(topic, payload, qos, retain, False, packet_id), attributes, packed

@@ -32,7 +32,7 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.mqtt.payloads import PayloadReader
-from cluster.mqtt.plain_reading import PlainReader
+from cluster.mqtt.plain_reading import PlainPublish, PlainReader
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.topics import is_reserved
@@ -62,12 +62,6 @@ DIGEST_PREFIX = "topic:"
 
 MERGED_MAX = 512
 """Maximum number of messages in one frame. Other clients wait while a role checks them, which takes about 8 ms."""
-
-RETAIN = 1
-"""The retain flag in the first byte of a PUBLISH."""
-
-Reading = tuple[int, int, bytes]
-"""A device's single message, as (sequence number, QoS, encoded publication)."""
 
 _NO_KEYS: list[str] = []
 _ACCEPTED = Reason.SUCCESS, ""
@@ -155,9 +149,9 @@ class MqttPublishing:
         self._topics: list[str] = []
         """The topic of each unacknowledged publication, in order, for the log. Empty where the size is 0."""
         self._single_id, self._single_topic = 0, ""
-        """The packet identifier, or 0, and the topic of a QoS 1 reading that is the only message in flight.
+        """The identifier that awaits a PUBACK, or 0, and the topic of the latest message, if that is a single reading.
 
-        It enters the three lists only if something other than its PUBACK follows, because each costs a cache miss.
+        The three lists are then empty, because each costs a cache miss. The reading enters them if a frame follows.
         """
         self._awaiting_pubrel: dict[int, bool] = NO_DICT
         """QoS 2 packet identifiers that await PUBREL, and whether PUBREC has been sent for each."""
@@ -193,7 +187,7 @@ class MqttPublishing:
             ViolationError: The packet is too large.
         """
         qos = packet.qos
-        if self._single_id:
+        if self._single_topic:
             self._list_single()
         if self._repeating is not None:
             return False
@@ -257,37 +251,28 @@ class MqttPublishing:
         self._in_flight_bytes = in_flight_bytes + size
         return True
 
-    def take_reading(self, plain: PlainReader, data: bytes) -> Reading | None:
-        """Number a read that is one plain, unretained PUBLISH, for the caller to publish without a frame.
-
-        Returns None, having changed nothing, for any other read and if the client has no credit.
-        """
-        sequence = self._next_sequence
-        if sequence > self._window_upto or self._in_flight_bytes >= self._window_bytes or self._repeating is not None:
+    def take_reading(self, plain: PlainReader, data: bytes, sequence: int) -> PlainPublish | None:
+        """See `MqttConnection.take_reading`. Without credit, or if an earlier reply is due, return None."""
+        if not self._next_sequence == sequence <= self._window_upto or self._repeating is not None:
             return None
-        found = None if not data or data[0] & RETAIN else plain.read(data, self._link.version)
-        if found is None:
+        if self._single_id or self._window_bytes <= 0 or (not self._single_topic and self._unanswered):
             return None
-        packet, publication = found
-        size = len(publication)
-        if packet.qos and not self._in_flight_bytes and not self._unpublishing:  # so no earlier reply is due
-            self._single_id, self._single_topic = packet.packet_id, packet.topic
-        else:
-            if self._single_id:
-                self._list_single()
-            if packet.qos:
-                self._unanswered.append(_Unanswered(sequence, packet.packet_id, 1))
-            self._sizes.append(size)
-            self._topics.append(packet.topic)
-        self._next_sequence = sequence + 1
-        self._in_flight_bytes += size
-        return sequence, packet.qos, publication
+        if (found := plain.read(data, self._link.version)) is None:
+            return None
+        if not self._single_topic:  # earlier QoS 0 messages, whose acknowledgement only returns credit
+            del self._sizes[:], self._topics[:]
+        packet, _, publication = found
+        self._single_id, self._single_topic = packet.packet_id, packet.topic
+        self._acknowledged, self._next_sequence, self._in_flight_bytes = sequence - 1, sequence + 1, len(publication)
+        return found
 
     def _list_single(self) -> None:
-        self._unanswered.append(_Unanswered(self._next_sequence - 1, self._single_id, 1))
-        self._sizes.append(self._in_flight_bytes)
-        self._topics.append(self._single_topic)
-        self._single_id = 0
+        if self._single_id:
+            self._unanswered.append(_Unanswered(self._next_sequence - 1, self._single_id, 1))
+        if self._in_flight_bytes:
+            self._sizes.append(self._in_flight_bytes)
+            self._topics.append(self._single_topic)
+        self._single_id, self._single_topic = 0, ""
 
     def _log(self, outcome: str, topic: str, reason: str) -> None:
         self._link.log(outcome, f"topic {topic[:100]!r}: {reason}")
@@ -367,7 +352,7 @@ class MqttPublishing:
 
     def acknowledged(self, frame: Acknowledged) -> None:
         """Apply the broker's acknowledgement of publications, and send the PUBACKs and PUBRECs that are now due."""
-        if self._single_id:
+        if self._single_topic:
             self._list_single()
         upto = frame.upto or self._acknowledged  # after a move, the broker counts from the next publication
         self.allow(upto, frame.window, frame.window_bytes)

@@ -61,6 +61,7 @@ from cluster.messages import (
     SealOutput,
     Send,
     SendClient,
+    SendClients,
     ServeClients,
     Spawn,
     Status,
@@ -273,6 +274,9 @@ class Assembly:
                     self._put(peer, receiver, message)
             case SendClient(connection, data):
                 self._client_output(peer, connection, data)
+            case SendClients(chunks):
+                for connection, data in chunks.items():
+                    self._client_output(peer, connection, data)
             case CloseClient(connection):
                 self._client_output(peer, connection, None)
             case CatchUpClient(connection):

@@ -46,7 +46,7 @@ from cluster.users.template import (
     tree_of,
     unfilled,
 )
-from cluster.wire.reserved import check_tested, markers_of
+from cluster.wire.reserved import RESERVED, check_tested, markers_of
 from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 from cluster.wire.split import READINGS, readings_in
 
@@ -257,6 +257,11 @@ class Permission:
         if self.unrestricted_publish and not self.must_check(payload):
             return payload
         return self._rights.published(payload, payloads, is_mqtt=is_mqtt)
+
+    def leaves_unchanged(self, attributes: Mapping[str, Any]) -> bool:
+        """Return True if an MQTT message with these attributes is known to need no call of `published`."""
+        is_allowed = self.unrestricted_publish or self._rights.allows_topic(attributes["topic"])
+        return is_allowed and RESERVED.isdisjoint(attributes)
 
     def must_check(self, publications: bytes) -> bool:
         """Return whether `published` could change or refuse any of these concatenated publications."""

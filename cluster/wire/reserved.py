@@ -28,6 +28,7 @@ INTERNAL: Final = RECORD_ATTRIBUTES | CHANGE_ATTRIBUTES | {SCOPE_ATTRIBUTE, SHAR
 """The names that no role may publish."""
 CARRIED: Final = GATEWAY_STAMPS | {ORIGIN_CLUSTER}
 """The names that only a role with `carry` may publish."""
+RESERVED: Final = INTERNAL | CARRIED
 REMOVED: Final = GATEWAY_STAMPS | CHANGE_ATTRIBUTES
 
 

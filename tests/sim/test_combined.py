@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from cluster.users.permission import Permission
 from tests.sim.combined.mutants import MUTANTS
 from tests.sim.combined.roaming import ALONE
 from tests.sim.combined.scenario import play
@@ -134,6 +135,22 @@ def test_the_session_of_a_token_moves_during_a_forwarded_login_and_a_change_of_i
 @pytest.mark.parametrize("seed", range(40))
 def test_a_devices_stored_rows_keep_their_order_under_skewed_clocks(seed):
     assert play(seed, forced=ALONE).failure is None, f"python -m tests.sim.combined --replay {seed} --features {ALONE}"
+
+
+@pytest.mark.full
+def test_devices_with_restricted_roles_enter_the_loop_for_single_readings(monkeypatch):
+    entered, leaves_unchanged = set(), Permission.leaves_unchanged
+
+    def record(permission, attributes):
+        entered.add((permission.unrestricted_publish, is_unchanged := leaves_unchanged(permission, attributes)))
+        return is_unchanged
+
+    monkeypatch.setattr(Permission, "leaves_unchanged", record)
+    for seed in range(60):
+        assert play(seed, forced="devices").failure is None
+        if entered >= {(True, True), (False, True), (False, False)}:
+            return
+    pytest.fail(f"only {entered}")
 
 
 def test_a_seed_with_all_workloads_is_the_same_run_each_time():

@@ -24,7 +24,7 @@ from cluster.helpers import fast_paths
 from cluster.language.queue_policy import Policy
 from cluster.messages import Batch, Deliver, GroupMember, Matched, MatchedRun, MatcherHits, Run, SubscriptionChange
 from cluster.mqtt.encoding import encode
-from cluster.mqtt.packets import PublishPacket, SubscribePacket, TopicRequest
+from cluster.mqtt.packets import Properties, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.payloads import PayloadReader
 from cluster.users.document import Role
 from cluster.users.permission import Permission
@@ -43,7 +43,7 @@ PATHS = {
     "SDK attributes": ("cluster/client/core/attributes.py", "packed = self._encode(reading)"),
     "SDK table": ("cluster/client/core/tables.py", "yield map(encode, "),
     "PUBLISH decoder": ("cluster/mqtt/plain_reading.py", "return PublishPacket("),
-    "PUBLISH without a frame": (f"{POINT}/publishing/publication_intake.py", "state.unacknowledged.append(taken)"),
+    "PUBLISH without a frame": (f"{POINT}/endpoints/single_readings.py", "state.unacknowledged.append(taken)"),
     "only message in flight": ("cluster/mqtt/publishing.py", "return encode_plain_puback(packet_id)"),
     "several PUBACKs": ("cluster/mqtt/plain_reading.py", "packet_ids = struct.unpack("),
     "PUBACK without a frame": ("cluster/mqtt/exchanges.py", "positions[packet_id] = one.position"),
@@ -96,6 +96,8 @@ def devices_and_clean_subscribers():
     for qos in (0, 0, 1):
         publish(fleet, [1, 2, 3, 4], qos)
         fleet.wait(50)
+    fleet.send({1: PublishPacket("t", b"1", 1, packet_id=1, properties=Properties(content_type="text/plain"))})
+    fleet.settle()
     for payload in (b"21.5", b'{"a": {"b": 1}}'):
         fleet.send({1: PublishPacket("t", payload, retain=True)})
         fleet.settle()

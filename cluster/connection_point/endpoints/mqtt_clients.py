@@ -4,7 +4,7 @@ Frames made from a client's packets are submitted at once. A frame for the clien
 resulting bytes, and any frames it triggers, are buffered until `MqttClients.flush` runs at the end of the event. So a
 client gets one write per event, and the connection point is never re-entered.
 
-A device's single reading takes a shorter path: it is published without a frame, and its PUBACK is written at once.
+A device's single reading takes a shorter path: it needs no frame in either direction (`single_readings.py`).
 Likewise, a persistent session's QoS 1 notifications are sent and settled in batches, without frames.
 """
 
@@ -29,7 +29,6 @@ from cluster.connection_point.endpoints.turns import Turns
 from cluster.connection_point.migration.moved_login import MovedLogin
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions, unhindered_session
 from cluster.connection_point.mqtt.system_topics import SystemTopics
-from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.endpoint import PassedEndpoint, SocketEndpoint
 from cluster.connection_point.state.output import Output
@@ -76,7 +75,6 @@ class MqttClients:
         payloads: PayloadReader,
         connections: Connections,
         turns: Turns,
-        intake: PublicationIntake,
         forwarded: ForwardedClients,
         sessions: MqttSessions,
         system_topics: SystemTopics,
@@ -89,7 +87,6 @@ class MqttClients:
         self.gate = gate
         self.connections = connections
         self.turns = turns
-        self.intake = intake
         self.forwarded = forwarded
         self.system_topics = system_topics
         limits, own_limits = config.client_limits, mqtt_limits(config)
@@ -206,17 +203,12 @@ class MqttEndpoint(SocketEndpoint):
         owner, connection = self._owner, self.connection
         owner.system_topics.bytes_received += len(data)
         now_us = owner.clock.time_us
-        # The two short paths: a persistent session's PUBACKs, and a single reading.
-        if data[:2] == PUBACK_HEAD and (durable := unhindered_session(connection)):
-            if ended := self._protocol.take_pubacks(data, owner.next_tick):
-                owner.sessions.settle(durable, ended)
-                if not (data := data[PUBACK_BYTES * len(ended) :]):
-                    return
-        elif owner.intake.takes_reading(connection) and (
-            reading := self._protocol.take_reading(data, now_us, owner.next_tick)
-        ):
-            owner.intake.publish_reading(connection, reading)
-            return
+        # A persistent session's PUBACKs take a short path.
+        durable = unhindered_session(connection) if data[:2] == PUBACK_HEAD else None
+        if durable is not None and (ended := self._protocol.take_pubacks(data, owner.next_tick)):
+            owner.sessions.settle(durable, ended)
+            if not (data := data[PUBACK_BYTES * len(ended) :]):
+                return
         link = self._link
         if not link.version:  # these bytes belong to CONNECT, whose time becomes part of the connection's instance
             now_us = connection.login_us = connection.login_us or owner.order.assign(now_us)
@@ -256,8 +248,10 @@ class MqttEndpoint(SocketEndpoint):
         durable.journal.expects_pubacks |= len(positions) >= MANY_PUBACKS and not durable.progress.is_half_free
         return self._send(data)
 
-    def send_puback(self, sequence: int) -> bool:
-        return not (self._is_disconnected or self.connection.traces) and self._send(self._protocol.puback(sequence))
+    def puback(self, sequence: int) -> bytes:
+        data = b"" if self._is_disconnected or self.connection.traces else self._protocol.puback(sequence)
+        self._owner.system_topics.bytes_sent += len(data)
+        return data
 
     def _send(self, data: bytes) -> bool:
         """Write the result of a fast path to the socket. Return False if it has none."""

@@ -46,15 +46,13 @@ from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.publish_permissions import REFUSED, RefusedPublications
-from cluster.connection_point.state.records import Connection, Refusal, Session
+from cluster.connection_point.state.records import Refusal, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
-from cluster.helpers import fast_paths
-from cluster.messages import Acknowledge, Peer, Run
+from cluster.messages import Acknowledge, Peer, Run, SendClients
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.retained import KeyHolder
 from cluster.mqtt.payloads import PayloadReader
-from cluster.mqtt.publishing import Reading
 from cluster.payloads.decoded import READINGS_MAX
 from cluster.rules import summary
 from cluster.users.names import owner_of
@@ -222,7 +220,7 @@ class PublicationIntake:
         elif has_no_credit:
             lengths, payload = self._refuse_all(session, run, _NOT_SPLIT)
         elif session.permission.must_check(payload):
-            lengths, payload = self._authorized(session, first, lengths, payload)
+            lengths, payload = self.authorized(session, first, lengths, payload)
         if frame.valid_for_ms and self._marks_retained and not publications.is_mqtt:
             lengths, payload = self._with_uplink_marks(session, frame, lengths, payload)
         # `size` is still that of the client's payload, because the acknowledgement must return the credit that was
@@ -246,69 +244,7 @@ class PublicationIntake:
         if self.credit.time(session, publications.unacknowledged[0][0], is_acknowledged=False):
             self._report(session, [], [])
 
-    def takes_reading(self, connection: Connection) -> bool:
-        """Return whether an MQTT client's next message may go to `publish_reading` instead of through its scheduler.
-
-        The client must have nothing queued or in flight, which also limits it to one such message per round.
-        """
-        session = connection.session
-        if session is None or connection.backlog or connection.full_ms is not None or self._membership.recovering:
-            return False
-        if connection.traces or not fast_paths.ENABLED:
-            return False
-        publications, batch = session.publications, connection.publishes_after
-        return (
-            publications.next_sequence is not None
-            and not publications.unacknowledged
-            and (not batch or self._journal.has(batch))
-        )
-
-    def publish_reading(self, connection: Connection, reading: Reading) -> None:
-        """Accept one unretained MQTT message with QoS 0 or 1, for which the client has credit.
-
-        The result is that of `publish`, without the cost of a frame. `takes_reading` must be true.
-        """
-        session, (sequence, qos, payload) = connection.session, reading
-        assert session is not None, "a reading before the login"
-        state, size = session.publications, len(payload)
-        assert sequence == state.next_sequence, f"{session.client_id}: {sequence} where {state.next_sequence} was due"
-        self.credit.charge(session, sequence, 1, size)
-        state.next_sequence = sequence + 1
-        if qos:
-            state.awaited = sequence
-        can_wait = (
-            not qos and state.unreported_bytes + size < state.granted_window_bytes and sequence < state.credit_upto
-        )
-        connection.heard_ms, now_us = self._clock.now_ms, self._clock.time_us
-        run = Run(
-            session.client_id,  # publisher
-            session.instance,
-            state.key,  # client
-            sequence,  # first_sequence
-            1,  # count
-            now_us,  # time_us
-            False,  # stored
-            0,  # published_us
-            sequence - 1,  # settled: nothing earlier is in flight, and an MQTT connection never resends a frame
-            can_wait,
-            True,  # is_single_reading
-            state.home,
-        )
-        lengths = _pack_length(size)
-        if session.permission.must_check(payload):
-            lengths, payload = self._authorized(session, sequence, lengths, payload)
-        taken = (run, lengths, payload, size)
-        state.unacknowledged.append(taken)
-        self._recent.accepted.append(run)
-        self._counters["accepted"] += 1
-        self._counters["mqtt_messages"] += 1
-        session.traffic.published += 1
-        if self.unstored.held:  # one may be from this client's previous connection
-            self.unstored.forward(session, taken)
-        else:
-            self._forwarder.publish(session.access_point, taken)
-
-    def _authorized(self, session: Session, first: int, lengths: bytes, payload: bytes) -> tuple[bytes, bytes]:
+    def authorized(self, session: Session, first: int, lengths: bytes, payload: bytes) -> tuple[bytes, bytes]:
         """Return the lengths and payload of publications after applying the user's role to them."""
         published = partial(self.published, session)
         lengths, payload, refused = session.publications.refused.authorize(published, first, lengths, payload)
@@ -327,7 +263,7 @@ class PublicationIntake:
         except NotPermittedError as error:
             if session.publications.is_mqtt:
                 return REFUSED, *self._refuse_all(session, run, str(error))
-            return b"", *self._authorized(session, run.first_sequence, lengths, payload)  # HTTP reports each refusal
+            return b"", *self.authorized(session, run.first_sequence, lengths, payload)  # HTTP reports each refusal
         pieces = publications_of(message, self._limits.string_bytes)
         return message, columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces)
 
@@ -440,6 +376,7 @@ class PublicationIntake:
         """
         sessions, connections, credit = self._table.sessions, self._table.connections, self.credit
         total = accepted = matched = 0
+        pubacks: dict[int, bytes] = {}  # by connection
         for (client, upto, rejected), outcome in entries:
             session = sessions.get(client & SESSION_MASK) or self._registered.get(client & SESSION_MASK)
             if session is None or (publishing := session.publications).key != client:
@@ -487,7 +424,8 @@ class PublicationIntake:
                     self.acknowledged_us.append(run.time_us)
             # Failures, and acknowledgements that an application waits for, are reported at once. Any other report only
             # returns credit, and is put off for as long as the module's docstring describes.
-            if rejected or (publishing.not_kept and publishing.not_kept[0][0] <= upto) or publishing.refused.reasons:
+            is_not_kept = publishing.kept_any and publishing.not_kept and publishing.not_kept[0][0] <= upto
+            if rejected or is_not_kept or publishing.refused.reasons:
                 self._report_failures(session, rejected)
             elif is_renewed:
                 self._report(session, [], [])
@@ -501,14 +439,16 @@ class PublicationIntake:
                     self._report(session, [], [])
                 elif publishing.awaited > publishing.reported:
                     connection = connections.get(session.connection)  # type: ignore[arg-type]
-                    if connection is not None and connection.endpoint.send_puback(upto):
-                        publishing.reported = upto
+                    if connection is not None and (puback := connection.endpoint.puback(upto)):
+                        pubacks[connection.number], publishing.reported = puback, upto
                     else:
                         self._report(session, [], [])
             elif publishing.awaited <= publishing.reported and credit.can_delay_renewal(session):
                 self._deferred[session.key] = session
             else:
                 self._report(session, [], [])
+        if pubacks:
+            self._out.append(SendClients(pubacks))
         self._counters["acknowledged"] += total
         self.outcomes.record(accepted, (matched, 0, 0))
 

@@ -49,9 +49,9 @@ class ClientEndpoint(ABC):
         """Try to send a durable session's notifications without a frame. None may have a flag or be a rule's result."""
         return False
 
-    def send_puback(self, sequence: int) -> bool:
-        """Try to acknowledge the client's only publication in flight, without a frame and without new credit."""
-        return False
+    def puback(self, sequence: int) -> bytes:
+        """Return the PUBACK of the only publication in flight, for the caller to send. Empty if it needs a frame."""
+        return b""
 
     @abstractmethod
     def close(self) -> None:

@@ -34,7 +34,7 @@ PASSES: Final[frozenset[type]] = frozenset({
     # Sockets end with the process. The frames that they carry are classified below.
     messages.SendClient, messages.CloseClient, messages.PauseClient, messages.ResumeClient, messages.ServeClients,
     messages.SuspendClients, messages.RestAccepting, messages.PassClient, messages.DivertClients,
-    messages.CatchUpClient,
+    messages.CatchUpClient, messages.SendClients,
     # The data path carries all clients' traffic. A changed session's share is held before it enters these messages.
     messages.Publications, messages.ChangeSubscriptions, messages.Delivered, messages.NameClients,
     # These mark a position in the data path, so they must keep their place in it.

@@ -124,6 +124,9 @@ class Slice(Process):
         match instruction:
             case m.SendClient(connection, data):
                 site.to_client(connection, data)
+            case m.SendClients(chunks):
+                for connection, data in chunks.items():
+                    site.to_client(connection, data)
             case m.CloseClient(connection):
                 site.to_client(connection, None)
             case m.PauseClient(connection) | m.ResumeClient(connection) if connection in site.sockets:

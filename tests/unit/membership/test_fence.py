@@ -15,6 +15,7 @@ from cluster.messages import (
     Received,
     RoundEnded,
     SendClient,
+    SendClients,
     ServeClients,
     SuspendClients,
     Tick,
@@ -22,11 +23,11 @@ from cluster.messages import (
 )
 
 MACHINES = [("10.0.0.1", 1), ("10.0.0.2", 1)]
-REPLY = SendClient(1, b"acknowledged")
+REPLIES = [SendClient(1, b"acknowledged"), SendClients({1: b"acknowledged too"})]
 
 
 class Point:
-    """A fenced connection point with one client, to which every RoundEnded event sends REPLY."""
+    """A fenced connection point with one client, to which every RoundEnded event sends REPLIES."""
 
     def __init__(self, machines=MACHINES):
         config = Config(client_port=ClientPort(shared=True))
@@ -37,7 +38,7 @@ class Point:
         def handle(event):
             if isinstance(event, Received):  # Evict, which the membership layer answers
                 return []
-            return [REPLY] if event == RoundEnded() else machine.handle(event)
+            return REPLIES if event == RoundEnded() else machine.handle(event)
 
         self.fence, self.now_ms = Fence(SimpleNamespace(machine=machine, handle=handle), config), 1000
         for event in (Received(COORDINATOR_PEER, Witnesses(machines)), Tick(self.now_ms), ClientConnected(1)):
@@ -49,7 +50,11 @@ class Point:
         for _ in range(0, milliseconds, 50):
             self.now_ms += 50
             out += self.fence.handle(Tick(self.now_ms))
-        return [one for one in out if isinstance(one, SendClient | CloseClient | ServeClients | SuspendClients)]
+        return [
+            one
+            for one in out
+            if isinstance(one, SendClient | SendClients | CloseClient | ServeClients | SuspendClients)
+        ]
 
     def confirm(self, *, by_store, age_ms=0):
         return self.fence.confirm(self.now_ms - age_ms, self.now_ms, by_store=by_store)
@@ -64,14 +69,14 @@ def test_either_the_store_or_the_machines_keep_it_open(by_store):
     for _ in range(20):
         assert point.wait(250) == []
         point.confirm(by_store=by_store)
-        assert point.reply() == [REPLY]
+        assert point.reply() == REPLIES
     assert point.fence.to_probe() == ([] if by_store else MACHINES)
 
 
 def test_it_stays_open_while_no_machines_are_known():
     point = Point([])
     assert point.wait(5000) == []
-    assert point.reply() == [REPLY]
+    assert point.reply() == REPLIES
 
 
 def test_output_is_held_until_a_recent_confirmation_arrives():
@@ -79,7 +84,7 @@ def test_output_is_held_until_a_recent_confirmation_arrives():
     point.wait(1500)
     assert point.reply() == point.reply() == []
     assert point.confirm(by_store=True, age_ms=1400) == []
-    assert point.confirm(by_store=False) == [REPLY, REPLY]
+    assert point.confirm(by_store=False) == 2 * REPLIES
 
 
 def test_it_closes_before_it_can_be_replaced_and_only_the_store_reopens_it():
@@ -89,9 +94,9 @@ def test_it_closes_before_it_can_be_replaced_and_only_the_store_reopens_it():
     assert point.wait(950) == [CloseClient(1), SuspendClients("cut off")]
     assert point.fence.handle(ClientConnected(2)) == [CloseClient(2)]
     assert point.confirm(by_store=False) == point.reply() == []
-    assert REPLY not in point.confirm(by_store=True)
+    assert not any(one in REPLIES for one in point.confirm(by_store=True))
     assert point.wait(50) == [ServeClients()]
-    assert point.reply() == [REPLY]
+    assert point.reply() == REPLIES
 
 
 def test_a_stalled_process_holds_its_output_but_keeps_its_clients():
@@ -100,7 +105,7 @@ def test_a_stalled_process_holds_its_output_but_keeps_its_clients():
         point.now_ms += 2000
         assert CloseClient(1) not in point.fence.handle(Tick(point.now_ms, stalled_ms=2000))
     assert point.reply() == []
-    assert point.confirm(by_store=True) == [REPLY]
+    assert point.confirm(by_store=True) == REPLIES
 
 
 def test_an_overloaded_process_stays_open_while_the_store_answers_its_thread():
@@ -108,14 +113,14 @@ def test_an_overloaded_process_stays_open_while_the_store_answers_its_thread():
     for _ in range(20):
         assert point.wait(250) == []
         point.fence.answered_ms = point.now_ms
-    assert point.reply() == [REPLY]
+    assert point.reply() == REPLIES
     assert CloseClient(1) in point.wait(2450)
 
 
 def test_it_acknowledges_for_a_limited_time_after_its_last_confirmation():
     point = Point()
     point.wait(1250)
-    assert point.reply() == [REPLY]
+    assert point.reply() == REPLIES
     point.wait(50)
     assert point.reply() == []
 

@@ -54,7 +54,8 @@ def test_a_plain_packet_is_read_like_any_other(version, settings):
         if found is not None:
             taken += 1
             (packet,) = packets
-            assert found == (packet, publication_of(packet, settings, payloads))
+            attributes = payloads.attributes(packet.topic, packet.payload, 1)
+            assert found == (packet, attributes, publication_of(packet, settings, payloads))
             assert (packet.qos, reader.pending) == (packet.packet_id > 0, 0)
     assert taken > 300
 
@@ -181,8 +182,9 @@ def replies_to_a_device(seed, *, is_fast):
         if (choice := rng.random()) < 0.4:
             topic, qos, deletes = rng.choice([*"ababab", "$SYS/x"]), rng.choice([0, 1, 1, 1, 2]), rng.random() < 0.1
             packet = PublishPacket(topic, b"" if deletes else b"%d" % step, qos, deletes, False, step * bool(qos))
-            if is_fast and (reading := publishing.take_reading(plain, encode(packet, 5))):
-                sent.append(reading[::2])
+            is_single = is_fast and upto == len(sent) and not deletes
+            if is_single and (reading := publishing.take_reading(plain, encode(packet, 5), upto + 1)):
+                sent.append((upto + 1, reading[-1]))
             else:
                 publishing.publish(packet)
             sent += [(one.first_sequence, one.payload) for one in link.to_broker if isinstance(one, Publish)]
