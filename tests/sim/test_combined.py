@@ -137,20 +137,17 @@ def test_a_devices_stored_rows_keep_their_order_under_skewed_clocks(seed):
     assert play(seed, forced=ALONE).failure is None, f"python -m tests.sim.combined --replay {seed} --features {ALONE}"
 
 
-@pytest.mark.full
-def test_devices_with_restricted_roles_enter_the_loop_for_single_readings(monkeypatch):
-    entered, leaves_unchanged = set(), Permission.leaves_unchanged
+def test_a_fleet_with_a_restricted_role_enters_the_loop_for_single_readings(monkeypatch):
+    entered, leaves_unchanged = [], Permission.leaves_unchanged
 
     def record(permission, attributes):
-        entered.add((permission.unrestricted_publish, is_unchanged := leaves_unchanged(permission, attributes)))
-        return is_unchanged
+        entered.append((permission.unrestricted_publish, "battery.volts" in attributes))
+        assert leaves_unchanged(permission, attributes)
+        return True
 
     monkeypatch.setattr(Permission, "leaves_unchanged", record)
-    for seed in range(60):
-        assert play(seed, forced="devices").failure is None
-        if entered >= {(True, True), (False, True), (False, False)}:
-            return
-    pytest.fail(f"only {entered}")
+    assert [play(seed, forced="fleet,fleet-role,users,crash").failure for seed in range(2)] == [None, None]
+    assert set(entered) == {(False, True)}
 
 
 def test_a_seed_with_all_workloads_is_the_same_run_each_time():

@@ -14,6 +14,8 @@ device may be forwarded, and no state of a move may remain.
 The feature `workers` adds, removes and kills workers in a quarter of the seeds. With `replay`, a late subscriber reads
 the fleet's past, and must get each accepted message once and in its connection's order.
 
+With `fleet-role`, the fleet sends nested payloads, and with `users` its role restricts its topics.
+
 The feature `skew` sets the exit points' clocks wrong by up to three hours, and steps them forward and back. If
 `roaming` is the only workload and there are no users, the connection points' clocks are wrong too.
 
@@ -57,6 +59,7 @@ SEPARATE |= {"worker-group": 0.1, "sink": 0.06}
 SEPARATE |= {"placement": 0.08}
 SEPARATE |= {"paced": 0.7, "bursts": 0.5}
 SEPARATE |= {"small-quota": 0.6}
+SEPARATE |= {"fleet-role": 0.6}
 """These are drawn from a random stream of their own, so a run without them does not depend on them.
 
 Add a feature at the end, where it changes no seed's other features.

@@ -19,7 +19,7 @@ from cluster.mqtt import packets
 from tests.sim.client import require
 from tests.sim.combined.devices import MqttClient
 from tests.sim.combined.messages import Message
-from tests.sim.combined.roles import BOSS
+from tests.sim.combined.roles import BOSS, Login, Rights
 
 WILL_HOLD_S = 8
 ALL, SHARED, COUNTED = "fleet/+", "$share/all/fleet/+", "where/* then show count() as seen, last(n) as n/fleet/+"
@@ -30,7 +30,10 @@ class Fleet:
 
     def __init__(self, run):
         self.run, self.messages, self.wills, self.shared = run, [], Counter(), Counter()
-        self._replayed = set()
+        self._replayed, self.login, self.nested = set(), BOSS, {}
+        if "fleet-role" in run.features:
+            self.login, self.nested = Login("fleet"), {"battery": {"volts": 3.6}}
+            run.history[0].roles["fleet"], run.history[0].users["fleet"] = Rights(prefixes=("fleet/", "gone")), "fleet"
         self._members = [Member(self, f"f{at}") for at in range(run.rng.choice((1, 2, 3, 4)))]
         self.faults = {"fleet": lambda: run.rng.choice(self._members).interrupt()}
 
@@ -111,7 +114,7 @@ class Member(MqttClient):
     keep_alive_s = 3
 
     def __init__(self, fleet, name, *, subscribes=True):
-        super().__init__(run := fleet.run, name, BOSS, is_persistent=run.rng.random() < 0.5)
+        super().__init__(run := fleet.run, name, fleet.login, is_persistent=run.rng.random() < 0.5)
         self._fleet, self.is_plain, self._qos = fleet, run.sometimes("plain", 0.7), run.rng.randrange(3)
         self.topics = run.rng.choice((None, None, ALL, ALL, ALL, SHARED, COUNTED)) if subscribes else None
         self.since, self.got, self._last, self._count, self._quitted = inf, set(), {}, None, []
@@ -150,7 +153,7 @@ class Member(MqttClient):
         number, qos = len(self._fleet.messages), self.run.rng.choice((self._qos, self._qos, 0))
         self.run.note(f"{self.name} publishes {number} with QoS {qos}")
         self._fleet.messages.append(Message(number, BOSS, {}, qos=qos, stream=connection, sent=self.run.now))
-        payload = json.dumps({"n": number}).encode()
+        payload = json.dumps({"n": number} | self._fleet.nested).encode()
         connection.send(packets.PublishPacket(f"fleet/{self.name}", payload, qos, packet_id=qos and number + 2))
 
     def interrupt(self):

@@ -25,11 +25,13 @@ class Rights:
     requires: tuple[str, object] | None = None
     receives: tuple[str, object] | None = None
     per_s: int | None = None
+    prefixes: tuple[str, ...] = ()  # of the topics that it may publish
 
     def role(self):
         values = {"owner": "{user}"} if self.sets_owner else {}
         values |= {"topic": "dev/{user}/state"} if self.sets_topic else {}
         tests = ['topic starts_with "dev/{user}/"'] * self.own_topics
+        tests += [f"({' or '.join(f'topic starts_with {one!r}' for one in self.prefixes)})"] * bool(self.prefixes)
         tests += [_text(self.requires)] if self.requires else []
         receive = _text(self.receives) if self.receives else "all"
         limits = Limits(publications_per_s=self.per_s)
@@ -37,7 +39,7 @@ class Rights:
 
     @property
     def is_restricted(self):
-        return self.sets_owner or self.sets_topic or self.own_topics or self.requires is not None
+        return self.sets_owner or self.sets_topic or self.own_topics or bool(self.requires or self.prefixes)
 
     def required(self, user):
         """Return the values that each publication of the user has, by name."""
@@ -49,6 +51,8 @@ class Rights:
         attributes = attributes | ({"owner": user} if self.sets_owner else {})
         attributes |= {"topic": f"dev/{user}/state"} if self.sets_topic else {}
         if self.own_topics and not attributes["topic"].startswith(f"dev/{user}/"):
+            return None
+        if self.prefixes and not attributes["topic"].startswith(self.prefixes):
             return None
         return attributes if self.required(user).items() <= attributes.items() else None
 
