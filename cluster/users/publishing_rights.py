@@ -32,7 +32,6 @@ import msgspec
 
 from cluster.errors import NotPermittedError
 from cluster.helpers import fast_paths
-from cluster.helpers.empty import NO_SET
 from cluster.language.holds import conjunction_holds, normal_matches
 from cluster.language.inputs import atom_inputs
 from cluster.language.normal import GeoAtom, NormalForm
@@ -63,6 +62,7 @@ ALLOWED_TOPICS_MAX: Final = 32
 """For how many topics a user's permission remembers that it allows them."""
 ALLOWED_TOPIC_CHARACTERS: Final = 256  # a longer topic is not remembered
 
+_NO_TOPICS: Final[frozenset[str]] = frozenset()
 _TOPIC: Final = "topic"
 _FORWARDED: Final = ("origin.", "edge.")
 """The prefixes of the attributes that links and edges add, and that the payload therefore lacks."""
@@ -107,7 +107,7 @@ class PublishingRights:
         self._tested = sorted(atom_inputs(*chain(*form)) - values.keys() - {_TOPIC})  # the filter's other names
         self._topic = values[_TOPIC] if is_topic(values.get(_TOPIC)) else None  # the topic that the role forces
         self._topic_form: NormalForm | None = None  # the filter reduced to its tests of the topic, on first use
-        self.allowed_topics = NO_SET
+        self.allowed_topics = _NO_TOPICS
         """Some topics for which `allows_topic` is true. They stay valid, because a changed role is a new object."""
 
     def allows_topic(self, topic: str) -> bool:
@@ -117,9 +117,8 @@ class PublishingRights:
         if self._set or self._tested or not normal_matches(self._form, {_TOPIC: topic}):
             return False
         if len(topic) <= ALLOWED_TOPIC_CHARACTERS:
-            if not 0 < len(self.allowed_topics) < ALLOWED_TOPICS_MAX:
-                self.allowed_topics = set()
-            self.allowed_topics.add(topic)
+            kept = self.allowed_topics if len(self.allowed_topics) < ALLOWED_TOPICS_MAX else _NO_TOPICS
+            self.allowed_topics = kept | {topic}
         return True
 
     def published(self, publication: bytes, payloads: PayloadReader, *, is_mqtt: bool) -> bytes:
