@@ -4,6 +4,7 @@ Single MQTT readings and the PUBACKs of persistent sessions have fast paths with
 
 sdk_endpoint       the endpoints of SDK sockets
 mqtt_clients       the endpoints of MQTT sockets
+single_readings    the loop over a round's reads, which accepts single readings
 forwarded_clients  relays a client to the connection point that stores its durable session
 arrivals           continues the MQTT connections that other connection points have released
 turns              schedules the clients' frames fairly
