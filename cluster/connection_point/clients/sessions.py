@@ -15,7 +15,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
-from cluster.connection_point.state.records import ClientPublications, Session
+from cluster.connection_point.state.records import NO_OUTBOX, ClientPublications, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import ACCESS_POINT, Peer, client_key
 from cluster.messages.ids import SESSION_MASK
@@ -65,7 +65,7 @@ class SessionFactory:
                 return number
 
     def new(self, hello: frames.Hello, window: int) -> Session:
-        """Create and register a session that has no connection yet."""
+        """Create and register a session that has no connection yet. A durable one gets its queue from the caller."""
         assert self._membership.view is not None, "a session before a view"
         number = self.number()
         key = client_key(self._membership.slot, number)
@@ -75,11 +75,13 @@ class SessionFactory:
             key=key,
             instance=hello.instance,
             access_point=_access_point(access_point_of(self._membership.view, key)),
-            outbox=self.outbox(window),
+            outbox=NO_OUTBOX if hello.durable else self.outbox(window),
             publications=ClientPublications(key),
         )
         self._table.add_session(number, session)
-        if hello.moving and not hello.durable:
+        if hello.durable:
+            return session
+        if hello.moving:
             session.expect_move(Arrival([] if hello.folds else None))  # a client without rules need not send MoveOver
         session.outbox.is_prompt = window >= WINDOW_MIN
         session.outbox.drops.on_drop = self._recent.watcher(key)

@@ -170,7 +170,7 @@ class DurableSessions:
         resumed = durable is not None
         listed: list[tuple[int, str, str]] = []
         if durable is None:
-            session = self._sessions.new(hello, 1)  # `make_durable` replaces the queue that has this window
+            session = self._sessions.new(hello, window)
             durable = self._resident_sessions.open(session.key & SESSION_MASK, hello.client_id)
             session.make_durable(durable)
         else:

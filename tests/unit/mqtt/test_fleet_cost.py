@@ -8,6 +8,7 @@ import tracemalloc
 import pytest
 
 from cluster.connection_point.clients import sweep
+from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.durable.state import decode_state
 from cluster.connection_point.durable_lifecycle import deadlines
 from cluster.connection_point.inspection import session_totals
@@ -89,6 +90,16 @@ def test_the_work_per_event_is_the_same_in_a_larger_fleet():
     fleet.wait(2000)
     assert calls_of(lambda: fleet.wait(10_000)) - idle <= 10 * 3 * (LARGE - SMALL), "calls per device and second"
     assert fleet.gauges()["subscriptions"] == LARGE + 2
+
+
+def test_a_new_persistent_session_builds_no_queue_in_memory(monkeypatch):
+    fleet, built, build = Fleet(0), [], SessionFactory.outbox
+    monkeypatch.setattr(SessionFactory, "outbox", lambda own, window: built.append(window) or build(own, window))
+    before = fleet.gauges()["sessions"]
+    connect(fleet, [1])
+    assert (len(built), fleet.gauges()["sessions"]) == (0, before + 1)
+    connect(fleet, [2], clean_start=True, properties=Properties())
+    assert len(built) == 1
 
 
 def segments(fleet):
