@@ -15,7 +15,7 @@ def test_calls_per_reading_in_a_batch_of_devices():
     for _ in range(12):
         publish(fleet, devices)
     fleet.wait(50)
-    assert calls_of(lambda: (publish(fleet, devices), fleet.wait(50))) <= 2300
+    assert calls_of(lambda: (publish(fleet, devices), fleet.wait(50))) <= 1850
     assert len(fleet.got(0)) == 1300
 
 
@@ -43,7 +43,7 @@ def test_calls_per_message_to_a_persistent_session():
     assert {len(fleet.got(number, PubackPacket)) for number in devices} == {1}
     replies = b"".join(b"\x40\2" + packet.packet_id.to_bytes(2) for packet in fleet.got(0))
     assert len(replies) == 4 * 40
-    assert calls + calls_of(lambda: (fleet.send({0: replies}), fleet.settle())) <= 40 * 90
+    assert calls + calls_of(lambda: (fleet.send({0: replies}), fleet.settle())) <= 40 * 34
 
 
 def test_a_message_to_a_persistent_session_costs_one_disk_sync_and_a_tick_saves_the_last_acknowledgement():
