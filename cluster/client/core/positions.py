@@ -73,6 +73,8 @@ class Positions:
         self.offset = 0
         """Added to a position, it orders the notifications of all the sessions that one client has had."""
         self.refused: set[int] = set()  # the positions in that state
+        self.repeated: set[int] = set()
+        """The positions whose copy a new connection has queued while the application still had the notification."""
         self.drops: Counter[tuple[str, int | None]] = Counter()
         """The totals of the Dropped frames, by reason and subscription number. None counts the notifications."""
         self.changed = changed
@@ -132,6 +134,8 @@ class Positions:
         state = self._outstanding.get(position)
         if state is not None:
             self._set_state(position, "queued")
+            if state == "taken":
+                self.repeated.add(position)
             if state != "queued":
                 self._handed_out.discard(position)
             return state != "queued"
@@ -150,6 +154,8 @@ class Positions:
         self.queued += (state == "queued") - (self._outstanding[position] == "queued")
         self._outstanding[position] = state
         (self.refused.add if state == "refused" else self.refused.discard)(position)
+        if state == "refused":
+            self.repeated.discard(position)
 
     def hand(self, position: int) -> None:
         """Record that the application received a notification. Receiving it on several streams counts once."""
@@ -301,8 +307,9 @@ class Positions:
         self.queued -= state == "queued"
         self._handed_out.discard(position)
         self._unsent_handouts.discard(position)
-        if self.refused or self._requeued or self._later_refusals or self._inherited:
+        if self.refused or self.repeated or self._requeued or self._later_refusals or self._inherited:
             self.refused.discard(position)
+            self.repeated.discard(position)
             self._inherited.discard(position)
             self._requeued.pop(position, None)
             self.delays.pop(position, None)

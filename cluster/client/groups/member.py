@@ -264,6 +264,8 @@ class Member:
 
     def _is_handling(self, reader: PartitionReader) -> bool:
         returned = {one.position for one in reader.queue}  # a refused notification is pending again when it is back
+        if reader.delivery.positions is not None:
+            returned -= reader.delivery.positions.repeated  # a reconnect has brought these back, not a refusal
         since_s = self._released_s.get(reader.number, 0)  # what was unfinished then has gone to another member
         return any(
             _is_pending(one) and not (source is reader and one.position in returned)

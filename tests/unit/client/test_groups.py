@@ -278,6 +278,23 @@ async def test_a_member_keeps_its_partition_while_it_acknowledges_a_long_batch()
         assert numbers(await drain(second)) == [10, 11]
 
 
+@pytest.mark.parametrize("finish", ["ack", "refuse"])
+@simulated
+async def test_a_member_keeps_a_partition_whose_unfinished_notification_a_reconnect_has_repeated(finish):
+    async with LocalCluster() as local:
+        client, first = await join(local, partitions=1, manual_ack=True)
+        _, second = await join(local, partitions=1)
+        await publish(local, range(3))
+        (current,) = await first.take(1)
+        for link in links_of(client, first):
+            link.abort()
+        await asyncio.sleep(1)
+        client.stop()
+        assert await drain(second, 5) == []
+        await getattr(current, finish)()
+        assert numbers(await drain(second)) == ([1, 2] if finish == "ack" else [0, 1, 2])
+
+
 @simulated
 async def test_a_member_that_cannot_open_its_partitions_leaves_them_to_the_others():
     async def refuse(_):
