@@ -190,7 +190,7 @@ class Reader(Actor):
     options: those of `subscribe`. With `initial` or `since`, it starts late, or `joins`.
     """
 
-    _handling_s = 0
+    _handling_s, _returning = 0, None
 
     def __init__(self, site, name, *, slot=DONOR, durable=False, window=None, prefix="t/p", needs=(), **options):
         self.site, self.name, self.needs, self._slot = site, name, needs, slot
@@ -236,7 +236,9 @@ class Reader(Actor):
     def crashed(self, has_socket):
         if has_socket and not self._is_durable:
             self.account.excuse("crashed")
-            self.site.spawn(self._return())
+            if self._returning is not None:  # it would take the connection that is about to end for the return
+                self._returning.cancel()
+            self._returning = self.site.spawn(self._return())
 
     async def _return(self):
         def is_back():
