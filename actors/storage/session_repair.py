@@ -24,7 +24,6 @@ from actors.storage.session_tables import (
 from cluster.conditions.parts import NUMBERS_APART, part_of
 from cluster.connection_point.durable.losses import DAMAGED
 from cluster.connection_point.durable.state import decode_state
-from cluster.connection_point.journal import ASIDE
 from cluster.messages.ids import SESSION_MASK
 from cluster.rules.records import HEAD
 from cluster.rules.saved_state import SavedRuleState
@@ -79,10 +78,8 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
         state.name = 1 + secrets.randbelow(SESSION_MASK)
         skip_result_numbers(database, session, state.client_id, int(time.time()) * 1_000_000)
         if state.mqtt is not None:  # a client discards its packet identifiers when Session Present is 0
-            state.mqtt.sent, state.mqtt.received = {}, {}
+            state.mqtt.sent, state.mqtt.sent_range, state.mqtt.received = {}, None, {}
         database.execute("UPDATE sessions SET state = ? WHERE session = ?", (msgspec.msgpack.encode(state), session))
-        newer = session, state.next_position, ASIDE  # the pages of a damaged file can be of different ages
-        database.execute("DELETE FROM segments WHERE session = ? AND last >= ? AND first < ?", newer)
     lost = list(dict.fromkeys(text for table, text in _CONTENTS.items() if found.affects(table)))
     if names:
         more = f" and {len(names) - NAMED:,} more" if len(names) > NAMED else ""

@@ -53,7 +53,7 @@ from cluster.connection_point.durable.entries import decode_entries
 from cluster.connection_point.durable.state import decode_deliveries, decode_state
 from cluster.connection_point.journal import Recovered, RemovePublisher, Write
 
-FORMAT = 9
+FORMAT = 10
 """The version of the session database's format. Files of all earlier versions can still be opened."""
 
 _OPEN = """

@@ -24,6 +24,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from struct import Struct
 from typing import Final, cast
 
 import msgspec
@@ -45,7 +46,6 @@ from cluster.mqtt.packets import (
     PacketType,
     PingreqPacket,
     PingrespPacket,
-    PlainQos1,
     PubackPacket,
     PubcompPacket,
     PublishPacket,
@@ -86,7 +86,7 @@ from cluster.wire.frames import (
     Suspended,
     Welcome,
 )
-from cluster.wire.mqtt_state import SentMessage
+from cluster.wire.mqtt_state import IDENTIFIERS, SentRange
 
 BACKLOG_PACKETS_MAX: Final = 100
 """Reading from the socket pauses when more packets than this wait. Until then, PINGREQ is still answered."""
@@ -102,6 +102,7 @@ _SILENCE_MS_PER_KEEP_ALIVE_S: Final = 1500  # MQTT allows silence for 1.5 times 
 # or a Suspend that cancels the move, returns it to _RUNNING, which is the only falsy state.
 _RUNNING, _SUSPENDING, _SUSPENDED = range(3)
 _ACKS: Final = (PubackPacket, PubrecPacket, PubcompPacket)
+_packet_id = Struct(">H").pack
 
 
 class TickTime(msgspec.Struct, gc=False):
@@ -258,12 +259,12 @@ class MqttConnection:
         link.now_us, self._silent_since = now_us, next_tick
         return self._publishing.take_reading(self._plain, data, sequence)
 
-    def take_pubacks(self, data: bytes, next_tick: TickTime) -> dict[int, int]:
-        """Handle a persistent session's read that has only successful PUBACKs; see `Exchanges.end_batch`."""
+    def take_pubacks(self, data: bytes, next_tick: TickTime) -> range | dict[int, int]:
+        """Handle a persistent session's read that has only successful PUBACKs; see `Exchanges.take_pubacks`."""
         if not self._is_idle or self.link.is_over or self.link.to_broker:
             return {}
         self._silent_since = next_tick
-        return self._exchanges.end_batch(puback_ids(data))
+        return self._exchanges.take_pubacks(data)
 
     def _handle_waiting(self) -> None:
         """Handle the received packets in order, until one has to wait for the login or for flow control."""
@@ -372,21 +373,23 @@ class MqttConnection:
             self._direct_encoder = DirectEncoder(numbers, self._subscribing, link)
         return plain_packets(payload, matches, numbers, self._subscribing, link).joined
 
-    def encode_batch(
-        self, positions: list[int], payload: bytes, numbers: bytes
-    ) -> tuple[bytes, dict[int, SentMessage]] | None:
+    def encode_range(self, positions: range, payload: bytes, numbers: bytes) -> tuple[bytes, SentRange] | None:
         """Begin the first delivery of a persistent session's notifications, if each matches one subscription.
 
-        Returns the QoS 1 packets to write, and the states to store by identifier; None if they need `handle_frame`.
+        Returns the QoS 1 packets to write, and the exchanges to store; None if the notifications need `handle_frame`.
         """
         link = self.link
         if not self._is_idle or link.is_over or link.to_client or link.to_broker or len(numbers) != 4 * len(positions):
             return None
-        matches = b"\1\0\0\0" * len(positions)
-        packets = plain_packets(payload, matches, numbers, self._subscribing, link).packets
-        if bytes in map(type, packets):
+        plain = plain_packets(payload, b"\1\0\0\0" * len(positions), numbers, self._subscribing, link)
+        sent = SentRange(positions.start, plain.copies)
+        if not plain.is_qos_1 or (packet_ids := sent.packet_ids)[-1] > IDENTIFIERS:
             return None
-        return self._exchanges.begin_batch(positions, cast("list[PlainQos1]", packets))
+        if not self._exchanges.begin_range(sent):
+            return None
+        parts = plain.packets * 3
+        parts[::3], parts[1::3], parts[2::3] = plain.packets, map(_packet_id, packet_ids), plain.tails
+        return b"".join(parts), sent
 
     def puback(self, sequence: int) -> bytes:
         """Return the PUBACK for the only publication in flight, or empty bytes if `handle_frame` must answer it."""

@@ -22,7 +22,7 @@ from cluster.errors import CodecError
 from cluster.language.evaluate import evaluate
 from cluster.mqtt.exchanges import Exchanges
 from cluster.mqtt.link import MqttLink
-from cluster.mqtt.packets import NO_PROPERTIES, PlainQos1, Properties, PublishPacket
+from cluster.mqtt.packets import NO_PROPERTIES, Properties, PublishPacket
 from cluster.mqtt.payloads import message_of, tests_metrics
 from cluster.mqtt.plain_delivery import PlainPackets, plain_packets, retained_packets
 from cluster.mqtt.rule_results import result_content, result_topic, skip_notice
@@ -84,10 +84,10 @@ class Delivering:
             packet = plain.packets[index]
             if flags and position in self._exchanges.continued:
                 self._exchanges.continued.remove(position)  # this connection took it before the session moved
-            elif type(packet) is PlainQos1 and self._exchanges.has_capacity:
-                self._exchanges.send_plain_qos_1(position, packet)
-            elif type(packet) is bytes and packet:
+            elif packet and not packet[0] & 2:  # the bit for QoS 1
                 self._exchanges.send_plain((position,), packet)
+            elif packet and self._exchanges.has_capacity:
+                self._exchanges.send_plain_qos_1(position, packet, plain.tails[index], plain.copies[index])
             else:
                 attributes = _attributes_of(frame.payload[payload_at : payload_at + length])
                 if SHARED_ATTRIBUTE in attributes:

@@ -13,7 +13,8 @@ is reported to the connection point as consumed when all its packets are written
     interrupted    `_sent` and `_resumed_ids`    its notification is resent      queued, PUBCOMP due or complete
 
 `send` handles every case. Two fast paths for QoS 1 start at "PUBACK due": `send_plain_qos_1` for one encoded packet,
-and `begin_batch` for packets that the caller writes and stores itself.
+and `begin_range` for a persistent session's packets that the caller writes and stores itself. While such exchanges
+begin and end in order, they are recorded only in `_range`. Any other use of packet identifiers lists them first.
 
 A persistent session stores the state of each exchange. After a reconnect the connection point redelivers the unsettled
 notifications, and each exchange resumes under its packet identifier [4.4.0-1]. For QoS 2, PUBLISH and PUBREL are sent
@@ -32,25 +33,28 @@ from typing import NamedTuple
 from zlib import crc32
 
 import msgspec
+import numpy as np
 
 from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST, NO_SET
 from cluster.mqtt.encoding import encode, encode_publish
 from cluster.mqtt.link import MqttLink
-from cluster.mqtt.packets import PacketType, PlainQos1, PublishPacket, PubrelPacket
+from cluster.mqtt.packets import PacketType, PublishPacket, PubrelPacket
+from cluster.mqtt.plain_reading import PUBACK_BYTES, puback_ids
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
 from cluster.mqtt.topic_aliases import TopicAliases
 from cluster.wire.frames import Consumed, KeepIdentifiers, Settle
-from cluster.wire.mqtt_state import RESERVED_IDS_MAX, SentMessage
+from cluster.wire.mqtt_state import IDENTIFIERS, RESERVED_IDS_MAX, SentMessage, SentRange
 
 WINDOW_FULL_MS, WINDOW_QUIET_MS = 5000, 600_000
 """A subscriber's window is logged once it has been full for WINDOW_FULL_MS, and at most every WINDOW_QUIET_MS."""
-IDENTIFIERS = 65_535
 CHANGES_PER_FRAME = 64
 
 _COMPLETE = 0  # the `SentMessage.due` of an exchange that expects no further packet
 _UNREQUESTED = 0  # the key in `_awaiting_disk` for a disk write that `flush` has yet to request
 _PUBACK = PacketType.PUBACK  # looking up an enum member is slow
+_PUBACKS = (np.arange(1, IDENTIFIERS + 1) | 0x4002 << 16).astype(">u4").tobytes()
+"""The PUBACK for each packet identifier, in order."""
 _QOS_2_ANSWERS = PacketType.PUBREC, PacketType.PUBCOMP
 _FIRST_ANSWER = {1: PacketType.PUBACK, 2: PacketType.PUBREC}
 
@@ -82,7 +86,7 @@ class Exchanges:
 
     __slots__ = (
         "_awaiting_disk", "_consumed", "_delivered", "_ids_to_free", "_in_flight", "_last_id", "_link", "_queued",
-        "_resumed_ids", "_sent", "_unstored", "_window_log_ms", "aliases", "continued", "in_flight_max",
+        "_range", "_resumed_ids", "_sent", "_unstored", "_window_log_ms", "aliases", "continued", "in_flight_max",
         "is_persistent", "is_socket_full", "unsent_from",
     )  # fmt: skip
 
@@ -97,6 +101,8 @@ class Exchanges:
         """The state of every packet identifier in use."""
         self._in_flight: dict[int, _OpenNotification] = NO_DICT
         """The notification behind each unfinished QoS 1 or 2 delivery on this connection, by packet identifier."""
+        self._range: SentRange | None = None
+        """The latest exchanges, if they are in neither `_sent` nor `_in_flight`. Never empty."""
         self._resumed_ids: dict[int, dict[int, int]] = NO_DICT
         """The packet identifiers that earlier connections used for each notification, by position and copy."""
         self._queued: deque[tuple[PublishPacket, int, _OpenNotification, int]] = NO_DEQUE
@@ -126,6 +132,11 @@ class Exchanges:
         return bool(self._awaiting_disk)
 
     @property
+    def _open(self) -> int:
+        """The number of unfinished exchanges."""
+        return len(self._in_flight) + (0 if self._range is None else len(self._range.copies))
+
+    @property
     def unsent(self) -> int:
         return len(self._queued) + sum(self._sent[one].due == PacketType.PUBREC for one in self._in_flight)
 
@@ -142,7 +153,7 @@ class Exchanges:
             configured: The broker's limit, which the client's Receive Maximum may have lowered.
             has_backlog: The session has notifications for which this connection has no credit.
         """
-        is_full = bool(self._in_flight and (has_backlog or self._queued)) and not self.is_socket_full
+        is_full = bool((has_backlog or self._queued) and self._open) and not self.is_socket_full
         if not is_full:
             if self._window_log_ms <= now_ms + WINDOW_FULL_MS:  # otherwise it keeps the log quiet
                 self._window_log_ms = 0
@@ -151,7 +162,7 @@ class Exchanges:
         elif now_ms >= self._window_log_ms:
             self._window_log_ms = now_ms + WINDOW_QUIET_MS
             limit = "mqtt.in_flight_messages" if self.in_flight_max == configured else "its Receive Maximum"
-            waiting = f"messages wait until it acknowledges some of the {len(self._in_flight):,} in flight"
+            waiting = f"messages wait until it acknowledges some of the {self._open:,} in flight"
             self._link.log(
                 "window full", f"{waiting}; the limits are {limit} ({self.in_flight_max:,}) and flow.flight_bytes"
             )
@@ -159,6 +170,7 @@ class Exchanges:
 
     def relocated(self) -> None:
         """Continue the open exchanges with another connection point, which has not sent their notifications."""
+        self._list_range()
         unfinished = [*self._in_flight.values(), *(notification for _, _, notification, _ in self._queued)]
         if self.is_persistent:
             self.continued = {*self._delivered, *(one.position for one in unfinished)} or NO_SET
@@ -186,6 +198,7 @@ class Exchanges:
 
         Each packet's key in `packets` identifies it if the notification is redelivered.
         """
+        self._list_range()
         notification = _OpenNotification(position)
         earlier = self._resumed_ids.pop(position, {})
         for name, packet in packets.items():
@@ -230,44 +243,47 @@ class Exchanges:
     @property
     def has_capacity(self) -> bool:
         """Whether a new QoS 1 message can be written at once, within the client's Receive Maximum."""
-        return not self._queued and len(self._in_flight) < self.in_flight_max and len(self._sent) < IDENTIFIERS
+        return not self._queued and self._open < self.in_flight_max and len(self._sent) + self._open < IDENTIFIERS
 
-    def send_plain_qos_1(self, position: int, packet: PlainQos1) -> None:
-        """Send a notification's only packet, which is already encoded. `has_capacity` must be true."""
+    def send_plain_qos_1(self, position: int, head: bytes, tail: bytes, copy: int) -> None:
+        """Send a notification's only packet, which lacks only its identifier. `has_capacity` must be true."""
+        self._list_range()
         packet_id = self._new_identifier(position)
         self._add_in_flight(packet_id, _OpenNotification(position))
-        self._record(packet_id, SentMessage(position, packet.copy, _PUBACK))
-        self._write_in_order(packet.head + packet_id.to_bytes(2) + packet.tail)
+        self._record(packet_id, SentMessage(position, copy, _PUBACK))
+        self._write_in_order(head + packet_id.to_bytes(2) + tail)
 
-    def begin_batch(
-        self, positions: list[int], packets: list[PlainQos1]
-    ) -> tuple[bytes, dict[int, SentMessage]] | None:
-        """Begin QoS 1 exchanges that the caller writes and stores itself.
-
-        Returns the packets, and the exchanges by identifier. Returns None if they would overtake others or do not fit.
-        """
+    def begin_range(self, sent: SentRange) -> bool:
+        """Begin QoS 1 exchanges that the caller writes and stores itself, unless they would overtake or do not fit."""
         if self._awaiting_disk or self._unstored or self._queued or not self.takes_plain:
-            return None
-        if len(positions) > min(self.in_flight_max - len(self._in_flight), IDENTIFIERS - len(self._sent)):
-            return None
-        in_flight, sent = self._in_flight, self._sent = self._in_flight or {}, self._sent or {}
-        begun: dict[int, SentMessage] = {}
-        parts: list[bytes] = []
-        for position, packet in zip(positions, packets, strict=True):
-            packet_id = self._new_identifier(position)
-            in_flight[packet_id] = _OpenNotification(position)
-            sent[packet_id] = begun[packet_id] = SentMessage(position, packet.copy, _PUBACK)
-            parts += packet.head, packet_id.to_bytes(2), packet.tail
-        return b"".join(parts), begun
+            return False
+        if self._open + len(sent.copies) > self.in_flight_max:
+            return False
+        if self._range is not None and not self._range.is_followed_by(sent):
+            self._list_range()
+        if self._sent and not self._sent.keys().isdisjoint(sent.packet_ids):
+            return False
+        self._range = sent if self._range is None else self._range.joined(sent)
+        return True
 
-    def end_batch(self, packet_ids: Iterable[int]) -> dict[int, int]:
-        """Handle PUBACKs that each complete a notification, and return the positions to settle by identifier.
+    def take_pubacks(self, data: bytes) -> range | dict[int, int]:
+        """Handle PUBACKs that each complete a notification. Stops before the first one that `answered` must handle.
 
-        Stops before the first PUBACK that `answered` must handle.
+        Returns the positions to settle: as a range if they begin `_range`, and otherwise by packet identifier.
         """
         positions: dict[int, int] = {}
         if self._queued or self._unstored or self.is_socket_full:
             return positions
+        if (sent_range := self._range) is not None:
+            first, (count, rest) = sent_range.first, divmod(len(data), PUBACK_BYTES)
+            is_next = _PUBACKS.startswith(data, PUBACK_BYTES * ((first - 1) % IDENTIFIERS))
+            ended = range(first, first + count)
+            if is_next and not rest and count <= len(sent_range.copies) and self.continued.isdisjoint(ended):
+                self._range = sent_range.without(count)
+                return ended
+        packet_ids = puback_ids(data)
+        if sent_range is not None and any(map(sent_range.packet_ids.__contains__, packet_ids)):
+            self._list_range()
         in_flight, sent = self._in_flight, self._sent
         for packet_id in packet_ids:
             one = in_flight.get(packet_id)
@@ -279,6 +295,13 @@ class Exchanges:
             positions[packet_id] = one.position
         self._in_flight, self._sent = in_flight or NO_DICT, sent or NO_DICT
         return positions
+
+    def _list_range(self) -> None:
+        if self._range is not None:
+            listed, self._range = self._range.listed(), None
+            self._sent, self._in_flight = self._sent or {}, self._in_flight or {}
+            self._sent |= listed
+            self._in_flight |= {packet_id: _OpenNotification(one.position) for packet_id, one in listed.items()}
 
     def _add_in_flight(self, packet_id: int, notification: _OpenNotification) -> None:
         self._in_flight = self._in_flight or {}
@@ -353,6 +376,7 @@ class Exchanges:
 
     def answered(self, kind: PacketType, packet_id: int, reason: Reason) -> None:
         """Handle a PUBACK, PUBREC or PUBCOMP. Raises ViolationError if the exchange expects a different packet."""
+        self._list_range()
         needs_pubrel = kind == PacketType.PUBREC and reason < Reason.UNSPECIFIED_ERROR
         if packet_id not in self._in_flight:
             # An exchange from an earlier connection resumes only when its notification is redelivered.

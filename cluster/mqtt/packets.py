@@ -117,15 +117,6 @@ class PublishPacket(msgspec.Struct, frozen=True, gc=False):
     properties: Properties = NO_PROPERTIES
 
 
-class PlainQos1(msgspec.Struct, frozen=True, gc=False):
-    """An encoded PUBLISH with QoS 1, which lacks only the packet identifier between `head` and `tail`."""
-
-    head: bytes
-    tail: bytes
-    copy: int
-    """Distinguishes several PUBLISH packets for the same notification, as in `SentMessage`."""
-
-
 class _ExchangePacket(msgspec.Struct, frozen=True):
     """The fields of the four packets that follow a PUBLISH."""
 

@@ -8,16 +8,17 @@ subscriptions share the encoded packets.
 from __future__ import annotations
 
 import struct
+from collections import defaultdict
 from functools import lru_cache
 from itertools import accumulate
-from typing import Final, TypedDict, cast
+from typing import Final, TypedDict
 from zlib import crc32
 
 import msgspec
 
 from cluster.errors import CodecError
 from cluster.mqtt.link import MqttLink
-from cluster.mqtt.packets import PacketType, PlainQos1, Properties
+from cluster.mqtt.packets import PacketType, Properties
 from cluster.mqtt.properties import write_properties
 from cluster.mqtt.subscribing import Subscribing
 from cluster.mqtt.topics import is_topic, topic_matches
@@ -79,10 +80,14 @@ _shared_form = lru_cache(maxsize=256)(_PacketForm)
 class PlainPackets(msgspec.Struct, frozen=True, gc=False):
     """The fast encoder's result for a batch of notifications."""
 
-    packets: list[bytes | PlainQos1]
-    """The PUBLISH for each notification: bytes for QoS 0, and empty bytes where the fast encoder does not apply."""
+    packets: list[bytes]
+    """The PUBLISH for each notification, with QoS 1 only up to its identifier. Empty if the encoder does not apply."""
     joined: bytes = b""
     """All packets concatenated, if the fast encoder has encoded every notification with QoS 0; otherwise empty."""
+    tails: list[bytes] = []
+    """What follows the identifier, for each packet with QoS 1."""
+    copies: list[int] = []  # the `SentMessage.copy` of each packet with QoS 1
+    is_qos_1: bool = False  # whether the fast encoder has encoded every notification with QoS 1
 
 
 def plain_packets(
@@ -93,8 +98,8 @@ def plain_packets(
         counts, hits = unpack(UINT32, matches), unpack(UINT32, numbers)
         ends = zip(counts, accumulate(counts), strict=True)
         numbers = pack(UINT32, [hits[end - 1] if count == 1 else _SEVERAL for count, end in ends])
-    if len(numbers) == 4:  # one uint32, so a single notification
-        return _packets(payload, numbers, link.limit, _form(int.from_bytes(numbers, "little"), subscribing, link))
+    if numbers and numbers == numbers[:4] * (len(numbers) >> 2):  # all match the same subscription
+        return _packets(payload, numbers, link.limit, _form(int.from_bytes(numbers[:4], "little"), subscribing, link))
     forms = [_form(number, subscribing, link) for number in set(unpack(UINT32, numbers))]
     return _packets(payload, numbers, link.limit, *forms)
 
@@ -125,7 +130,7 @@ def retained_packets(frame: NotifyValid, subscribing: Subscribing, link: MqttLin
         return []
     numbers = frame.number.to_bytes(4, "little") * (len(frame.lengths) // 4)
     plain = _packets(frame.payload, numbers, link.limit, _form(frame.number, subscribing, link))
-    packets = cast("list[bytes]", plain.packets) if plain.joined else []
+    packets = plain.packets if plain.joined else []
     return [_RETAINED_QOS_0 + packet[1:] for packet in packets]
 
 
@@ -139,36 +144,43 @@ def _packets(payload: bytes, numbers: bytes, limit: int, *forms: _PacketForm) ->
         publications = decode(_parts, _array_head(_ARRAY, len(numbers) // 4) + payload)
     except CodecError:
         return PlainPackets([b""] * (len(numbers) // 4))
-    by_number = {form.number: (form, _FIRST_BYTES[form.options]) for form in forms if form is not _NO_FORM}
     longest = min(limit or PLAIN_BYTES, PLAIN_BYTES) - 3  # the fixed header takes up to three bytes
-    packets: list[bytes | PlainQos1] = [b""] * len(publications)
-    of_qos_0 = []
-    for index, (parts, number) in enumerate(zip(publications, unpack(UINT32, numbers), strict=True)):
-        if len(parts) != 2 or number not in by_number:  # a plain one has only its content and topic
+    packets, tails, copies = [b""] * len(publications), [b""] * len(publications), [0] * len(publications)
+    qos_total = 0
+    places: defaultdict[int, list[int]] = defaultdict(list)  # by subscription, if there are several
+    for index, number in enumerate(unpack(UINT32, numbers)) if len(forms) > 1 else ():
+        places[number].append(index)
+    for form in forms:
+        if form.options is None:
             continue
-        (form, first_bytes), text, topic = by_number[number], parts.get(CONTENT), parts.get("topic")
-        if (
-            type(text) is str
-            and (first := first_bytes.get(text[:2]))  # the content starts with one of PLAIN_HEADS
-            and is_topic(topic)  # with thousands of topics, a cache is slower than the check
-            and topic[0] != "$"
-            and (not form.prefix or topic.startswith(form.prefix) or topic_matches(form.topic_filter, topic))
-        ):
-            name, rest = form.echo + topic.encode(), form.properties + text[2:].encode()
-            id_bytes = first & 2  # the bit for QoS 1 has the value 2, which is also the size of a packet identifier
-            size = 2 + len(name) + id_bytes + len(rest)
-            if size > longest:
-                continue
-            if size < 128:
-                head = _short_head(first, size, len(name)) + name
-            else:
-                head = _long_head(first, size & 127 | 128, size >> 7, len(name)) + name
-            if id_bytes:
-                packets[index] = PlainQos1(head, rest, form.copy)
-            else:
-                packets[index] = packet = head + rest
-                of_qos_0.append(packet)
-    return PlainPackets(packets, b"".join(of_qos_0) if len(of_qos_0) == len(packets) else b"")
+        first_bytes, prefix, echo, properties = _FIRST_BYTES[form.options], form.prefix, form.echo, form.properties
+        for index in places[form.number] if places else range(len(publications)):
+            parts = publications[index]
+            text, topic = parts.get(CONTENT), parts.get("topic")
+            if (
+                len(parts) == 2  # a plain one has only its content and topic
+                and type(text) is str
+                and (first := first_bytes.get(text[:2]))  # the content starts with one of PLAIN_HEADS
+                and is_topic(topic)  # with thousands of topics, a cache is slower than the check
+                and topic[0] != "$"
+                and (not prefix or topic.startswith(prefix) or topic_matches(form.topic_filter, topic))
+            ):
+                name, rest = echo + topic.encode(), properties + text[2:].encode()
+                id_bytes = first & 2  # the bit for QoS 1 has the value 2, which is also the size of a packet identifier
+                size = 2 + len(name) + id_bytes + len(rest)
+                if size > longest:
+                    continue
+                if size < 128:
+                    head = _short_head(first, size, len(name)) + name
+                else:
+                    head = _long_head(first, size & 127 | 128, size >> 7, len(name)) + name
+                if id_bytes:
+                    packets[index], tails[index], copies[index] = head, rest, form.copy
+                    qos_total += 1
+                else:
+                    packets[index] = head + rest
+    joined = b"".join(packets) if not qos_total and all(packets) else b""
+    return PlainPackets(packets, joined, tails, copies, qos_total == len(packets))
 
 
 def _form(number: int, subscribing: Subscribing, link: MqttLink) -> _PacketForm:

@@ -6,6 +6,8 @@ from typing import NamedTuple
 
 import msgspec
 
+IDENTIFIERS = 65_535
+PUBACK_DUE = 4  # the packet type
 RESERVED_IDS_MAX = 4096
 """The number of packet identifiers in use above which a persistent session frees them early.
 
@@ -35,6 +37,37 @@ class SentMessage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Distinguishes several PUBLISH packets for the same notification."""
     due: int
     """The packet type expected next from the client, or 0 when the exchange is complete."""
+
+
+class SentRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Outgoing PUBLISH packets of QoS 1 that await their PUBACKs, one for each position from `first` on.
+
+    Their identifiers follow from the positions, and do not wrap within a range. A range is only a short form of the
+    records that `listed` returns, and its owner replaces it with them when anything happens out of order.
+    """
+
+    first: int
+    copies: list[int]
+    """The `SentMessage.copy` of each packet."""
+
+    @property
+    def packet_ids(self) -> range:
+        first_id = (self.first - 1) % IDENTIFIERS + 1
+        return range(first_id, first_id + len(self.copies))
+
+    def is_followed_by(self, other: SentRange) -> bool:
+        return other.first == self.first + len(self.copies) and other.first % IDENTIFIERS != 1
+
+    def joined(self, other: SentRange) -> SentRange:
+        return SentRange(self.first, self.copies + other.copies)
+
+    def without(self, count: int) -> SentRange | None:
+        """Return the range without its first `count` packets, or None if it has no others."""
+        return SentRange(self.first + count, self.copies[count:]) if count < len(self.copies) else None
+
+    def listed(self) -> dict[int, SentMessage]:
+        packets = zip(self.packet_ids, enumerate(self.copies, self.first), strict=True)
+        return {packet_id: SentMessage(position, copy, PUBACK_DUE) for packet_id, (position, copy) in packets}
 
 
 class ReceivedMessage(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
@@ -105,6 +138,14 @@ class MqttState(msgspec.Struct, array_like=True):
     """The instance of the session's latest MQTT connection; None until the first CONNACK."""
     will_hold_s: int = 0
     """If the broker has ended that connection: how long the will and the session's expiry wait at least."""
+    sent_range: SentRange | None = None
+    """Further outgoing exchanges, besides those in `sent`."""
+
+    def list_range(self) -> None:
+        """Move the exchanges of `sent_range` to `sent`."""
+        if self.sent_range is not None:
+            self.sent |= self.sent_range.listed()
+            self.sent_range = None
 
     @property
     def has_begun(self) -> bool:

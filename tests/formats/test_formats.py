@@ -17,13 +17,11 @@ from actors.storage import session_store, store
 from actors.storage.database import StoreError
 from actors.web.history import index
 from autoscaler.inputs import recording
-from cluster.connection_point.journal import SaveSession
 from cluster.output import manifest
 from cluster.output.errors import OutputError
 from cluster.users.document import User, decode
 from tests.formats import schemas
 from tests.support.releases import NEWEST, RELEASES
-from tests.support.session_stores import kill
 
 ROOT = Path(__file__).parents[2]
 
@@ -176,31 +174,3 @@ def test_a_released_version_refuses_current_files(tmp_path, release):
         else:
             assert line.startswith(f"{path}: format {number}")
             assert path.read_bytes() == content
-
-
-WRITE_IN_A_RELEASE = """
-import sys
-from pathlib import Path
-from actors.storage.session_store import SessionFiles
-from cluster.connection_point.journal import SaveSession
-files = SessionFiles(Path(sys.argv[1]), 0, 1000)
-print([one.state for one in files.read().sessions])
-files.write([SaveSession(2, b"old")])
-files.close()
-"""
-
-
-@pytest.mark.full
-def test_the_last_release_without_a_log_refuses_a_file_only_while_that_has_one(tmp_path):
-    extract("7c282db", tmp_path)
-    data, command = tmp_path / "data", [sys.executable, "-c", WRITE_IN_A_RELEASE, tmp_path / "data"]
-    files = session_store.SessionFiles(data, 0, 1000)
-    files.write([SaveSession(1, b"new")])
-    kill(files)
-    assert "written by a newer" in subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stderr
-    schemas.open_sessions(data / "sessions-0.db").close()
-    assert subprocess.check_output(command, cwd=tmp_path, text=True) == "[b'new']\n"
-    with contextlib.closing(session_store.SessionFiles(data, 0, 1000)) as files:
-        files.write([SaveSession(3, b"again")])
-        assert [one.state for one in files.read().sessions] == [b"new", b"old", b"again"]
-    assert not list(data.glob("*damaged*"))

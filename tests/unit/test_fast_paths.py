@@ -46,7 +46,7 @@ PATHS = {
     "PUBLISH without a frame": (f"{POINT}/endpoints/single_readings.py", "state.unacknowledged.append(taken)"),
     "only message in flight": ("cluster/mqtt/publishing.py", "return encode_plain_puback(packet_id)"),
     "several PUBACKs": ("cluster/mqtt/plain_reading.py", "packet_ids = struct.unpack("),
-    "PUBACK without a frame": ("cluster/mqtt/exchanges.py", "positions[packet_id] = one.position"),
+    "PUBACK without a frame": ("cluster/mqtt/exchanges.py", "self._range = sent_range.without("),
     "flat payload": ("cluster/payloads/reader.py", "values = self._read_flat(payload, capacity)"),
     "nested payload": ("cluster/payloads/reader.py", "values = self._read_nested("),
     "one-word payload": ("cluster/payloads/reader.py", "values = _read_word("),
@@ -83,7 +83,7 @@ PATHS = {
     # Writing
     "QoS 0 without the queue": (f"{DELIVERY}/notification_writer.py", "outbox.flight.bypass(count)"),
     "QoS 0 direct encoder": ("cluster/mqtt/connection.py", "return direct.encode(payload)"),
-    "QoS 1 without a frame": (f"{POINT}/endpoints/mqtt_clients.py", "durable.mqtt.sent |= sent"),
+    "QoS 1 without a frame": (f"{POINT}/endpoints/mqtt_clients.py", "record_sent(durable, sent)"),
     "PUBLISH encoder": ("cluster/mqtt/delivering.py", "plain = plain_packets("),
     "retained encoder": ("cluster/mqtt/plain_delivery.py", "return [_RETAINED_QOS_0 +"),
     "direct PUBACK": ("cluster/mqtt/publishing.py", "return encode_plain_puback(message."),
@@ -122,6 +122,8 @@ def persistent_subscriber():
     for devices in ([1], [1, 2]):
         publish(fleet, devices, 1)
         assert acknowledge(fleet) == len(devices)
+    publish(fleet, [1, 2], 1)
+    fleet.send({0: b"\x40\2" + fleet.got(0)[1].packet_id.to_bytes(2)})  # out of order
 
 
 def several_exit_points():

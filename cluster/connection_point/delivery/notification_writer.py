@@ -185,8 +185,8 @@ class NotificationWriter:
                 self._counters["notifications"] += count
                 self._counters["mqtt_messages"] += count * connection.is_mqtt
                 session.traffic.durable_sent += count
-                is_direct = connection.is_mqtt and batch.is_ordinary and not connection.hides_empties
-                if not (is_direct and connection.endpoint.send_batch(*batch.columns())):
+                positions = batch.ordinary_range if connection.is_mqtt and not connection.hides_empties else None
+                if positions is None or not connection.endpoint.send_range(positions, *batch.columns()):
                     self._counters["redelivered"] += sum(batch.again)
                     self._out.write(session, batch.frame())
         if session.lag is not None or durable.progress.ready:

@@ -21,6 +21,7 @@ duplicate without the flag, and receives at most one window of duplicates.
 Each file uses only those above it:
 
     entries            a notification's representation in the queue, on disk and in a frame
+    entry_ranges       notifications as ranges of consecutive positions
     queue              the unsettled notifications, and the settled positions
     delivery_progress  the send order, the notifications in flight, and delivery counts
     losses             removed notifications that the client has not been notified of

@@ -19,8 +19,9 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections import deque
-from collections.abc import Iterable
-from itertools import filterfalse, islice
+from collections.abc import Collection, Iterable
+from itertools import filterfalse, islice, repeat
+from operator import attrgetter
 
 import msgspec
 from msgspec.structs import replace
@@ -40,6 +41,10 @@ DELAY_MS_MAX = 1 << 48
 """Keeps the time of a retry within 64 bits. It is thousands of years."""
 SPARED_MAX = 1024
 """The most notifications that the quota spares. Each drop behind them takes time in proportion."""
+RUN_MAX = 128
+"""The most notifications that `take` examines at once, because it may be able to use only the first."""
+
+_size, _facts = attrgetter("size"), attrgetter("facts")
 
 
 class Retry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -191,9 +196,11 @@ class DeliveryProgress:
         return 2 * (self._used + len(self._skipped)) <= self.window and 2 * self._used_bytes <= self.flow.flight_bytes
 
     def next_to_send(self) -> OwedNotification | None:
-        while self.ready and self.ready[0] not in self._queue.entries:
+        while self.ready:
+            if found := self._queue.entries.slice(self.ready[0], 1):
+                return found[0]
             self.ready.popleft()
-        return self._queue.entries[self.ready[0]] if self.ready else None
+        return None
 
     def writable_ready(self) -> deque[int]:
         """Return `ready` for adding positions. While it is empty, it may be the NO_DEQUE that all sessions share."""
@@ -222,35 +229,51 @@ class DeliveryProgress:
         if len(queue.settled) and queue.settled.below(self.sent) >= self._config.unsettled_ranges:
             end = min(end, self.sent)
         self._skipped.sort()
-        while ready and self._used < self.window:
+        while ready and self._used < self.window:  # each iteration takes a range of positions
             position = ready[0]
-            entry = queue.entries.get(position)
-            if entry is None:  # acknowledged or removed since it was queued for sending
+            run = queue.entries.slice(position, max(min(self.window - self._used, end + 1 - position, RUN_MAX), 1))
+            if not run:  # acknowledged or removed since it was queued for sending
                 ready.popleft()
                 continue
             # Only what is on disk is sent. Stop instead of skipping, to keep the order.
             if position > end or position in queue.unstored or (flight and self._used_bytes >= self.flow.flight_bytes):
                 break
             # The role may have changed since this was queued. Of a split message, some readings may still be allowed.
-            if guard is not None and not _admits(guard, entry):
-                if not (part := guard.permitted_part(entry.payload)):
-                    withheld.append(entry)
+            if guard is not None and not _admits(guard, run[0]):
+                if not (part := guard.permitted_part(run[0].payload)):
+                    withheld.append(run[0])
                     ready.popleft()
                     continue
-                entry = replace(entry, payload=part)
-            if (self._skipped or withheld) and self._slots_for(position) <= len(withheld):
-                break
-            ready.popleft()
-            flight[position] = cost = entry.size
-            self._used += 1
+                run = [replace(run[0], payload=part)]
+                run[0].measure()
+            if self._skipped or withheld:
+                if (slots := self._slots_for(position) - len(withheld)) <= 0:
+                    break
+                del run[slots:]
+            # A rule's results and publications need different kinds of frame.
+            cost, is_result = run[0].size, run[0].facts is not None
+            if entries and (size + cost > self._frame_bytes or is_result != (entries[0].facts is not None)):
+                out.append(self._batch(entries))
+                entries, size = [], 0
+            cost = sum(map(_size, run))
+            if len(run) > 1 and (
+                size + cost > self._frame_bytes
+                or self._used_bytes + cost > self.flow.flight_bytes
+                or self.deliveries  # refused ones are sent out of order
+                or ready[len(run) - 1] != run[-1].position
+                or guard is not None
+                or queue.unstored
+                or any(map(_facts, run))
+            ):
+                del run[self._sendable(run, guard, self._frame_bytes - size) :]
+                cost = sum(map(_size, run))
+            for entry in run:
+                flight[position := ready.popleft()] = entry.size
+            self._used += len(run)
             self._used_bytes += cost
             if position > self.sent:
                 self.sent = position
-            # A rule's results and publications need different kinds of frame.
-            if entries and (size + cost > self._frame_bytes or (entry.facts is None) != (entries[0].facts is None)):
-                out.append(self._batch(entries))
-                entries, size = [], 0
-            entries.append(entry)
+            entries += run
             size += cost
         if entries:
             out.append(self._batch(entries))
@@ -259,6 +282,22 @@ class DeliveryProgress:
         if self._skipped and (head := self.next_to_send()) and self._slots_for(head.position) <= 0:
             self._spare_next()
         return out
+
+    def _sendable(self, run: list[OwedNotification], guard: Guard | None, frame_bytes: int) -> int:
+        """Return how many notifications of a range fit into one frame and may be sent. The first one may."""
+        size, flight_bytes, has_facts = 0, self.flow.flight_bytes - self._used_bytes, run[0].facts is not None
+        for at, (one, position) in enumerate(zip(run, self.ready, strict=False)):
+            if at and (
+                position != one.position
+                or position in self._queue.unstored
+                or size >= flight_bytes
+                or size + one.size > frame_bytes
+                or (one.facts is not None) != has_facts
+                or not (guard is None or _admits(guard, one))
+            ):
+                return at
+            size += one.size
+        return min(len(run), len(self.ready))
 
     def _slots_for(self, position: int) -> int:
         """Return the free slots of the window, less those that skipped notifications before this position take."""
@@ -281,7 +320,8 @@ class DeliveryProgress:
         return self._spared_upto and bisect(self.ready, self._spared_upto, hi=min(len(self.ready), SPARED_MAX))
 
     def _batch(self, entries: list[OwedNotification]) -> NotifyBatch:
-        batch = NotifyBatch(entries, [entry.position in self.deliveries for entry in entries])
+        again = [one.position in self.deliveries for one in entries] if self.deliveries else [False] * len(entries)
+        batch = NotifyBatch(entries, again)
         if self.delayed:
             batch.delayed.extend(at for at, entry in enumerate(entries) if entry.position in self.delayed)
         return batch
@@ -355,28 +395,30 @@ class DeliveryProgress:
         self._refused = self._refused or []
         self._refused.append(position)
 
-    def release(self, positions: list[int]) -> None:
+    def release(self, positions: range) -> None:
         """Stop tracking acknowledged or removed notifications. Their window slots are freed once that is on disk."""
         for position in positions if self.deliveries else ():
             self.deliveries.pop(position, None)
-        self.end_delays(positions)
+        if self.delayed or self.retries:
+            self.end_delays(positions)
         for position in filter(self.exempt.__contains__, positions) if self.exempt else ():
             size = self.exempt.pop(position)
             self._exempt_bytes -= size
             self._freed -= 1  # its slot is free already
             self._freed_bytes -= size
-        in_flight = list(filter(self.flight.__contains__, positions))
-        if len(in_flight) < len(positions) and self.is_connected:
+        if (skipped := self._free(positions)) and self.is_connected:
             self._skipped, self._newly_skipped = self._skipped or [], self._newly_skipped or []
-            for position in filterfalse(self.flight.__contains__, positions):
-                self._skipped.append(position)
-                self._newly_skipped.append(position)
-        self._free(in_flight)
+            self._skipped += skipped
+            self._newly_skipped += skipped
 
-    def _free(self, positions: list[int]) -> None:
-        self._freed += len(positions)
-        self._freed_bytes += sum(map(self.flight.pop, positions))
+    def _free(self, positions: Collection[int]) -> list[int]:
+        """Free the slots of those positions that are in flight, and return the others."""
+        sizes = list(map(self.flight.pop, positions, repeat(0)))
+        others = [one for one, size in zip(positions, sizes, strict=True) if not size] if 0 in sizes else NO_LIST
+        self._freed += len(sizes) - len(others)
+        self._freed_bytes += sum(sizes)
         self.flight = self.flight or NO_DICT
+        return others
 
     # Persistence ------------------------------------------------------------------------------------------------------
 

@@ -31,6 +31,8 @@ class StoredNotification(msgspec.Struct, frozen=True, array_like=True, gc=False)
 
 
 _position, _payload, _numbers, _is_given = map(attrgetter, ("position", "payload", "numbers", "given"))
+_facts, _required_fields = attrgetter("facts"), attrgetter("run", "sequence", "numbers", "payload")
+_encode = msgspec.msgpack.Encoder().encode
 decode_entries = msgspec.msgpack.Decoder(list[StoredNotification]).decode
 
 
@@ -48,6 +50,8 @@ class OwedNotification(msgspec.Struct, gc=False):
     """The details of a rule's result; None for an ordinary notification."""
     told_under: bytes = b""
     """For a rule's result, a hash of the user's receive permission at the time when the result was emitted."""
+    size: int = 0
+    """The bytes that the notification counts against the quota. The queue that holds it calls `measure`."""
     count: int = 0
     """The running count of notifications appended to the queue, including this one."""
     end: int = 0
@@ -63,10 +67,16 @@ class OwedNotification(msgspec.Struct, gc=False):
             self.run, self.sequence, self.numbers, self.payload, self.given, again, self.facts, self.told_under
         )
 
-    @property
-    def size(self) -> int:
-        """The bytes that the notification counts against the quota."""
-        return len(self.payload) + len(self.numbers) + (ENTRY_BYTES if self.facts is None else 2 * ENTRY_BYTES)
+    def measure(self) -> int:
+        """Set and return `size`."""
+        self.size = len(self.payload) + len(self.numbers) + (ENTRY_BYTES if self.facts is None else 2 * ENTRY_BYTES)
+        return self.size
+
+
+def encode_entries(entries: list[OwedNotification]) -> bytes:
+    """Encode a segment for `decode_entries`. Ordinary notifications leave out the fields that have a default."""
+    is_ordinary = not any(map(_is_given, entries)) and not any(map(_facts, entries))
+    return _encode(list(map(_required_fields if is_ordinary else OwedNotification.to_store, entries)))
 
 
 class NotifyBatch(msgspec.Struct, frozen=True):
@@ -84,14 +94,17 @@ class NotifyBatch(msgspec.Struct, frozen=True):
         return len(self.entries)
 
     @property
-    def is_ordinary(self) -> bool:
-        """Whether there is no redelivery, retained message or rule's result among the notifications."""
-        return self.entries[0].facts is None and not any(self.again) and not any(map(_is_given, self.entries))
-
-    def columns(self) -> tuple[list[int], bytes, bytes]:
-        """Return the positions, the joined payloads, and the joined subscription numbers."""
+    def ordinary_range(self) -> range | None:
+        """The positions, if they are consecutive and none is a redelivery, a retained message or a rule's result."""
         entries = self.entries
-        return list(map(_position, entries)), b"".join(map(_payload, entries)), b"".join(map(_numbers, entries))
+        if entries[0].facts is not None or any(self.again) or any(map(_is_given, entries)):
+            return None
+        positions = range(entries[0].position, entries[-1].position + 1)  # only redeliveries are sent out of order
+        return positions if len(positions) == len(entries) else None
+
+    def columns(self) -> tuple[bytes, bytes]:
+        """Return the joined payloads, and the joined subscription numbers."""
+        return b"".join(map(_payload, self.entries)), b"".join(map(_numbers, self.entries))
 
     def frame(self) -> Notify:
         runs: dict[RunKey, int] = {}
@@ -101,7 +114,7 @@ class NotifyBatch(msgspec.Struct, frozen=True):
             flags[index] |= SUSPECT
         for index in self.delayed:
             flags[index] |= DELAYED
-        positions, payload, numbers = self.columns()
+        payload, numbers = self.columns()
         return Notify(
             list(runs),
             columns.pack(columns.UINT32, run),
@@ -110,7 +123,7 @@ class NotifyBatch(msgspec.Struct, frozen=True):
             columns.pack(columns.UINT32, [len(entry.numbers) // 4 for entry in self.entries]),
             numbers,
             payload,
-            columns.pack(columns.UINT64, positions),
+            columns.pack(columns.UINT64, map(_position, self.entries)),
             bytes(flags),
             [entry.facts for entry in self.entries if entry.facts is not None],
         )

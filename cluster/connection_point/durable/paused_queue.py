@@ -77,7 +77,7 @@ class PausedQueue:
 
     def _insert(self, entry: OwedNotification) -> None:
         self.entries[entry.position] = entry
-        self.bytes += entry.size
+        self.bytes += entry.measure()
         self._usage.add(entry.size)
 
     def _remove(self, index: int) -> OwedNotification:

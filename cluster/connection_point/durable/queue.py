@@ -6,21 +6,21 @@ Positions are assigned in order. Each is unsettled, settled, or reserved for ret
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Iterable
-
-import msgspec
+from operator import attrgetter
 
 from cluster.config import Durable
-from cluster.connection_point.durable.entries import OwedNotification, StoredNotification
+from cluster.connection_point.durable.entries import OwedNotification, StoredNotification, encode_entries
+from cluster.connection_point.durable.entry_ranges import EntryRanges
 from cluster.connection_point.journal import Append, Discard, Write
 from cluster.helpers.empty import NO_LIST, NO_SET
 from cluster.helpers.quota import may_take
 from cluster.users.names import sharer_of
 from cluster.wire.results import PUBLISHER_PREFIX
-from cluster.wire.sequences import Ranges, consecutive
+from cluster.wire.sequences import Ranges
 
-_encode = msgspec.msgpack.Encoder().encode
+_size = attrgetter("size")
 
 
 class SharedUsage:
@@ -100,8 +100,7 @@ class UnsettledQueue:
         self._number = number
         self._usage = usage
         self._config = config
-        self.entries: OrderedDict[int, OwedNotification] = OrderedDict()
-        """The notifications in ascending position order."""
+        self.entries = EntryRanges()
         self.bytes = 0
         self.next = 1  # the position to assign next
         self.stored = 0
@@ -112,23 +111,22 @@ class UnsettledQueue:
         """The acknowledged or removed positions that follow the first unacknowledged one."""
         self.discarded = 0
         """All notifications up to this position are acknowledged or removed, and deleted from disk."""
-        self._fresh: list[OwedNotification] = NO_LIST
-        """The notifications that have not been passed to the journal yet."""
+        self._fresh: list[list[OwedNotification]] = NO_LIST
+        """The ranges of notifications that have not been passed to the journal yet."""
         self._count = self._end = 0  # the notifications and the bytes ever appended, for `extent`
 
     def __len__(self) -> int:
-        return len(self.entries)
+        return self.entries.count
 
     # Adding and removing ----------------------------------------------------------------------------------------------
 
     def push(self, entries: list[OwedNotification]) -> range:
         """Append notifications, schedule them for writing, and return the positions that they were given."""
-        positions = range(self.next, self.next + len(entries))
-        for position, entry in enumerate(entries, self.next):
-            entry.position = position
-        self.next = positions.stop
-        self.add(entries)
-        return positions
+        first = self.next
+        if entries:
+            self.next += len(entries)
+            self.add(first, entries)
+        return range(first, self.next)
 
     def reserve(self, count: int) -> int:
         """Reserve `count` positions, to be filled later; return the first."""
@@ -136,49 +134,51 @@ class UnsettledQueue:
         self.next += count
         return first
 
-    def add(self, entries: list[OwedNotification], *, stored: bool = False) -> None:
-        """Add notifications at their own positions, and schedule them for writing unless they are already `stored`."""
-        size = self._append(entries)
+    def add(self, first: int, entries: list[OwedNotification], *, stored: bool = False) -> None:
+        """Add notifications from position `first` on, and schedule them for writing unless they are `stored`."""
+        count, end = self._count, self._end
+        for position, entry in enumerate(entries, first):
+            entry.position = position
+            entry.count = count = count + 1
+            entry.end = end = end + entry.measure()
+        size, self._count, self._end = end - self._end, count, end
+        self.entries.add(entries)
         self.bytes += size
         self._usage.add(size)
-        if not stored:
+        if stored:
+            return
+        if self._fresh and self._fresh[-1][-1].position + 1 == first:
+            self._fresh[-1] += entries
+        else:
             self._fresh = self._fresh or []
-            self._fresh += entries
+            self._fresh.append(entries.copy())
 
     def add_unstored(self, positions: Iterable[int]) -> None:
         unstored = self.unstored or set()
         unstored.update(positions)
         self.unstored = unstored or NO_SET
 
-    def _append(self, entries: Iterable[OwedNotification]) -> int:
-        """Put notifications at the end of `entries`, and return their size."""
-        queued, count, begin = self.entries, self._count, self._end
-        end = begin
-        for entry in entries:
-            entry.count = count = count + 1
-            entry.end = end = end + entry.size
-            queued[entry.position] = entry
-        self._count, self._end = count, end
-        return end - begin
+    def recount(self) -> None:
+        """Correct the running totals after additions out of order. Takes a millisecond for thousands of entries."""
+        for entry in self.entries.values():
+            entry.count = self._count = self._count + 1
+            entry.end = self._end = self._end + entry.size
 
-    def sort(self) -> None:
-        """Restore position order after out-of-order additions. Takes a few milliseconds for thousands of entries."""
-        self._append(list(map(self.entries.pop, sorted(self.entries))))
-
-    def remove(self, positions: list[int]) -> None:
-        """Remove one or more notifications, and mark their positions as settled."""
-        size = sum([entry.size for entry in map(self.entries.pop, positions)])
-        if not self.entries:
-            self.entries.clear()  # frees the hash table
-        self.bytes -= size
-        self._usage.add(-size)
-        for first, last in consecutive(positions):
-            self.settled.add_range(first, last)
+    def remove(self, first: int, last: int) -> list[range]:
+        """Remove the notifications from position `first` to `last`, and return the positions that this settles."""
+        removed = []
+        for entries in self.entries.remove(first, last):
+            size, positions = sum(map(_size, entries)), range(entries[0].position, entries[-1].position + 1)
+            self.bytes -= size
+            self._usage.add(-size)
+            self.settled.add_range(positions.start, positions.stop - 1)
+            removed.append(positions)
+        return removed
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
         """Reduce a notification's matches to these subscription numbers."""
-        freed = len(entry.numbers) - len(numbers)
-        entry.numbers = numbers
+        size, entry.numbers = entry.size, numbers
+        freed = size - entry.measure()
         self.bytes -= freed
         self._usage.add(-freed)
 
@@ -195,7 +195,7 @@ class UnsettledQueue:
         """Whether the session's quota, or the limit for all sessions together, is exceeded."""
         config = self._config
         return self._usage.bytes > self._usage.carried and (
-            len(self.entries) > config.queue_messages
+            self.entries.count > config.queue_messages
             or self.bytes > config.queue_bytes
             or not self._usage.fits(0, config.total_bytes)
         )
@@ -205,7 +205,7 @@ class UnsettledQueue:
         """Whether the session uses less than half its quota, and the limit for all sessions is not reached."""
         config = self._config
         return (
-            2 * len(self.entries) < config.queue_messages
+            2 * self.entries.count < config.queue_messages
             and 2 * self.bytes < config.queue_bytes
             and self._usage.fits(1, config.total_bytes)
         )
@@ -213,7 +213,7 @@ class UnsettledQueue:
     @property
     def space_to_half(self) -> int:
         """How many more notifications the queue can take until it reaches half of the session's quota."""
-        return (self._config.queue_messages + 1) // 2 - len(self.entries)
+        return (self._config.queue_messages + 1) // 2 - self.entries.count
 
     def extent(self, first: OwedNotification, position: int) -> tuple[int, int]:
         """Return the size of the queue from `first` to `position`, as (notifications, bytes).
@@ -225,7 +225,7 @@ class UnsettledQueue:
         if last is None:
             if position < first.position:
                 return 0, 0
-            last = self.entries[next(reversed(self.entries))]
+            last = next(self.entries.newest_first())
         # `count` and `end` are running totals, so the differences include entries that were removed in between.
         return last.count - first.count, last.end - (first.end - first.size)
 
@@ -233,22 +233,18 @@ class UnsettledQueue:
 
     def upto(self, first_reserved: int | None) -> int:
         """Return the position up to which all are settled. An unused reserved position is not, so it is a bound."""
-        upto = next(iter(self.entries)) - 1 if self.entries else self.next - 1
+        oldest = self.entries.oldest
+        upto = (self.next if oldest is None else oldest.position) - 1
         return upto if first_reserved is None else min(upto, first_reserved - 1)
 
     def fresh_below_stored(self) -> list[int]:
         """Return the queue positions in the next disk write that were filled out of order."""
-        return [entry.position for entry in self._fresh if entry.position in self.unstored]
+        return [entry.position for entries in self._fresh for entry in entries if entry.position in self.unstored]
 
-    def appends(self) -> list[Write]:
+    def appends(self) -> list[Append]:
         """Return the writes that save the new notifications, with one segment per range of consecutive positions."""
-        if not self._fresh:
-            return []
-        fresh, self._fresh = {entry.position: entry.to_store() for entry in self._fresh}, NO_LIST
-        return [
-            Append(self._number, first, last, _encode(list(map(fresh.__getitem__, range(first, last + 1)))))
-            for first, last in consecutive(sorted(fresh))
-        ]
+        fresh, self._fresh = self._fresh, NO_LIST
+        return [Append(self._number, one[0].position, one[-1].position, encode_entries(one)) for one in fresh]
 
     def discard(self, upto: int) -> list[Write]:
         """Return the write that deletes the settled notifications up to `upto`, unless they are deleted already."""
@@ -282,13 +278,13 @@ class UnsettledQueue:
         assert former_next <= first_used_here, "the former home has given positions of this one"
         self.discarded = upto
         self.settled.forget(upto)
-        self.entries.clear()
-        self.add([OwedNotification.stored(position, one) for position, one in entries])
+        for position, one in entries:
+            self.add(position, [OwedNotification.stored(position, one)])
         settled_here, self.settled = self.settled.pairs(), Ranges()
         # The unused positions between the two connection points' ranges count as settled.
         for low, high in (*settled, (former_next, first_used_here - 1), *settled_here):
             if low <= high and high > upto:
                 self.settled.add_all(max(low, upto + 1), high)
-        self.add_unstored(entry.position for entry in self._fresh if entry.position < first_used_here)
-        self._append(queued_here)
+        self.add_unstored(one.position for fresh in self._fresh for one in fresh if one.position < first_used_here)
+        self.recount()
         return queued_here

@@ -114,14 +114,14 @@ class Reservations:
         for one in publications:
             assert reserved.next <= reserved.last, f"subscription {number} is given more than {RESERVED}"
             run = (one.publisher, one.instance, one.time_us)
-            self._queue.add([OwedNotification(reserved.next, run, one.sequence, numbers, one.payload, given=True)])
+            self._queue.add(reserved.next, [OwedNotification(0, run, one.sequence, numbers, one.payload, given=True)])
             positions.append(reserved.next)
             reserved.next += 1
         self._queue.add_unstored(positions)
         self._settlement.changed()
         if positions and positions[0] < last_queued:
             # Live notifications are already queued at later positions.
-            self._queue.sort()
+            self._queue.recount()
             self._progress.insert(positions)
         else:
             self._progress.writable_ready().extend(positions)

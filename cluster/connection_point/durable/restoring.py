@@ -47,8 +47,8 @@ def restore_session(
 
 def _restore_queues(session: DurableSession, saved: SavedSession, state: SavedState) -> None:
     queue = session.queue
-    queue.next = state.next_position
-    queue.stored = state.next_position - 1
+    queue.next = max([state.next_position, *(last + 1 for _, last, _ in saved.segments if last < ASIDE)])
+    queue.stored = queue.next - 1
     queue.settled = Ranges(state.settled)
     queue.discarded = state.upto
     # Segments from position ASIDE on belong to paused subscriptions (`paused_queue.py`).
@@ -61,7 +61,7 @@ def _restore_queues(session: DurableSession, saved: SavedSession, state: SavedSt
             break
         for position, one in enumerate(decode_entries(encoded), first):
             if position > state.upto and position not in queue.settled:
-                queue.add([OwedNotification.stored(position, one)], stored=True)
+                queue.add(position, [OwedNotification.stored(position, one)], stored=True)
     if session.unread is not None:
         session.unread.remove_duplicates()
 

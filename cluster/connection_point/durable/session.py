@@ -110,7 +110,8 @@ class DurableSession(SessionQueue):
         """When the last connection ended; None while connected, and after a restart until `Deadlines` checks it."""
         self.journal = journal
         self._is_outdated = True
-        """Whether the stored state needs more than the deletion of its acknowledged notifications."""
+        """Whether the stored state lacks a change other than new and acknowledged notifications."""
+        self._saved_next = 0  # the `next_position` of the stored state
         self.queue = UnsettledQueue(number, self.usage, config)
         self.progress = DeliveryProgress(self.queue, config, flow, frame_bytes)
         self.losses = Losses()
@@ -140,14 +141,14 @@ class DurableSession(SessionQueue):
 
     @property
     def queued(self) -> int:
-        return len(self.queue.entries) - len(self.progress.flight) + len(self.paused.entries)
+        return self.queue.entries.count - len(self.progress.flight) + len(self.paused.entries)
 
     @property
     def unsettled(self) -> int:
-        return len(self.queue.entries) + len(self.paused.entries)
+        return self.queue.entries.count + len(self.paused.entries)
 
     def unsent(self) -> tuple[int, int]:
-        unsettled = len(self.queue.entries)
+        unsettled = self.queue.entries.count
         count = unsettled - len(self.progress.flight)
         return count, self.queue.bytes * count // (unsettled or 1)
 
@@ -161,7 +162,7 @@ class DurableSession(SessionQueue):
 
     def find(self, publisher: str, sequence: int) -> dict[str, Any] | None:
         """Describe a publication's unacknowledged notification for `kittiwake why`; None if there is none."""
-        for entry in reversed(self.queue.entries.values()):
+        for entry in self.queue.entries.newest_first():
             if entry.sequence == sequence and entry.run[0] == publisher:
                 state = "sent" if entry.position in self.progress.flight else "waiting"
                 numbers = columns.unpack(columns.UINT32, entry.numbers)
@@ -182,7 +183,9 @@ class DurableSession(SessionQueue):
         if self.paused.numbers:
             entries = list(filter(self._split_off_paused, entries))
         self.progress.writable_ready().extend(self.queue.push(entries))
-        self.save()
+        # The stored window may be that of an ended connection, and a live match changes `Reservations.given`.
+        self._is_outdated |= not self.progress.window or bool(self.reservations.initials)
+        self.journal.changed(self)
         self.trim()
         examined = b""
         for entry in reversed(entries):
@@ -192,23 +195,15 @@ class DurableSession(SessionQueue):
 
     def _entries_of(self, chunk: Chunk, given: bool) -> list[OwedNotification]:
         told_under = fingerprint(self.receives or "") if chunk.facts else b""
-        entries, runs, all_numbers, payloads = [], chunk.runs, chunk.numbers, chunk.payload
-        former = b""  # equal matches share one object
-        numbers_end = payload_end = 0
-        for run, sequence, length, matches, facts in zip(
-            array(columns.UINT32, chunk.run),
-            array(columns.UINT64, chunk.sequence),
-            array(columns.UINT32, chunk.lengths),
-            array(columns.UINT32, chunk.matches),
-            chunk.facts or repeat(None),
-            strict=False,
-        ):
-            numbers = all_numbers[numbers_end : (numbers_end := numbers_end + 4 * matches)]
-            payload = payloads[payload_end : (payload_end := payload_end + length)]
-            if numbers != former:
-                former = numbers
-            entries.append(OwedNotification(0, runs[run], sequence, former, payload, given, facts, told_under))
-        return entries
+        count, numbers = len(chunk.run) >> 2, chunk.numbers
+        first = numbers[: 4 * int.from_bytes(chunk.matches[:4], "little")]
+        if numbers == first * count and chunk.matches == chunk.matches[:4] * count:  # equal matches share one object
+            matches = [first] * count
+        else:
+            matches = columns.cut(numbers, [4 * one for one in array(columns.UINT32, chunk.matches)])
+        runs = map(chunk.runs.__getitem__, array(columns.UINT32, chunk.run))
+        fields = runs, array(columns.UINT64, chunk.sequence), matches, chunk.payloads(), repeat(given)
+        return list(map(OwedNotification, repeat(0), *fields, chunk.facts or repeat(None), repeat(told_under)))
 
     def _split_off_paused(self, entry: OwedNotification) -> bool:
         """Move a new notification's matches of paused subscriptions to their queue. Return whether others remain."""
@@ -247,7 +242,7 @@ class DurableSession(SessionQueue):
     def _is_carrying(self) -> bool:
         """Return whether new notifications are exempt from the limits because of a migration."""
         config, usage = self._config, self.usage
-        if self.residence.is_in_transit:
+        if not self.residence.is_home and self.residence.is_in_transit:  # the first test is faster
             return usage.bytes <= 2 * config.queue_bytes  # bounds a migration that is stuck
         is_offline_after_move = self.marks is not None and not self.is_connected
         if not usage.carried and not is_offline_after_move:
@@ -267,11 +262,11 @@ class DurableSession(SessionQueue):
         """
         if (reader := self.settlement.reader) is not Reader.CONNECTED:
             return reader is Reader.AWAY or not position or not self.queue.is_over_quota
-        head = self.progress.next_to_send()
-        if head is None:
+        flow = self.progress.flow
+        is_short = self.queue.entries.count < flow.queue_messages and self.queue.bytes <= flow.queue_bytes
+        if is_short or (head := self.progress.next_to_send()) is None:
             return True
         messages, size = self.queue.extent(head, position)
-        flow = self.progress.flow
         return messages < flow.queue_messages and size <= flow.queue_bytes
 
     def take_drops(self) -> list[Dropped]:
@@ -457,9 +452,9 @@ class DurableSession(SessionQueue):
         Args:
             can_wait: Allow the disk write to wait for a tick, unless the client needs its window slots back sooner.
         """
-        before = len(self.queue.entries)
+        before = self.queue.entries.count
         were_sent = self.settlement.acknowledge(positions)
-        if len(self.queue.entries) < before:
+        if self.queue.entries.count < before:
             self.save(can_wait=can_wait and self.progress.is_half_free)
         return were_sent
 
@@ -487,12 +482,19 @@ class DurableSession(SessionQueue):
             self.mqtt.closed = {number: text for number, text in self.mqtt.closed.items() if number in needed}
         out_of_order = queue.fresh_below_stored() if queue.unstored else []
         upto = self.upto
-        writes = queue.appends() + queue.discard(upto)
+        appends = queue.appends()
+        writes: list[Write] = [*appends, *queue.discard(upto)]
         if self.unread is not None:
             writes += self.paused.gather()
-        # If all positions are settled, deleting their segments records that: a restart derives `upto` from the rest.
-        if self._is_outdated or upto < queue.next - 1:
-            self._is_outdated = self.mqtt is not None and bool(self.mqtt.sent or self.mqtt.closed)
+        # A restart derives the positions from the segments if a single one is the whole queue. An empty queue needs
+        # only its next position.
+        if len(appends) == 1 and not queue.settled:
+            is_derivable = appends[0].first == upto + 1 and appends[0].last == queue.next - 1
+        else:
+            is_derivable = upto + 1 == queue.next == self._saved_next
+        has_exchanges = self.mqtt is not None and bool(self.mqtt.sent_range or self.mqtt.sent or self.mqtt.closed)
+        if self._is_outdated or not is_derivable or has_exchanges:
+            self._is_outdated, self._saved_next = has_exchanges, queue.next
             writes.append(SaveSession(self.number, msgspec.msgpack.encode(self.state(upto))))
         usage = self.usage
         usage.carried = min(usage.carried, usage.bytes)  # the exemption shrinks as the client catches up

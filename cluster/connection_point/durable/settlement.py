@@ -36,6 +36,7 @@ from cluster.helpers.empty import NO_DEQUE
 from cluster.wire import columns
 from cluster.wire.columns import Column
 from cluster.wire.frames import REASON_BYTES
+from cluster.wire.sequences import consecutive
 
 
 class Reader(Enum):
@@ -92,8 +93,7 @@ class Settlement:
         self.changed = lambda: None
 
     def _settle(self, position: int) -> None:
-        self._queue.remove([position])
-        self._progress.release([position])
+        self._progress.release(*self._queue.remove(position, position))
         self.changed()
 
     # Client frames ----------------------------------------------------------------------------------------------------
@@ -102,8 +102,7 @@ class Settlement:
         """Acknowledge all notifications up to this position. Return False if it was never sent."""
         if position < 0 or not self._progress.may_have_sent(position):
             return False
-        if covered := list(takewhile(position.__ge__, self._queue.entries)):
-            self.acknowledge(covered)
+        if self.acknowledge_range(0, position):
             self.changed()
         return True
 
@@ -114,11 +113,17 @@ class Settlement:
         """
         if positions and not self._progress.may_have_sent(max(positions)):
             return False
-        if queued := list(filter(self._queue.entries.__contains__, dict.fromkeys(positions))):
-            self.waited_ms = 0
-            self._queue.remove(queued)
-            self._progress.release(queued)
+        for first, last in consecutive(list(positions)) if positions else ():
+            self.acknowledge_range(first, last)
         return True
+
+    def acknowledge_range(self, first: int, last: int) -> bool:
+        """Remove the sent notifications from `first` to `last`, and return whether there were any to remove."""
+        removed = self._queue.remove(first, last)
+        for positions in removed:
+            self.waited_ms = 0
+            self._progress.release(positions)
+        return bool(removed)
 
     def count_handed(self, positions: Iterable[int]) -> bool:
         """Increment the delivery count of the notifications at these queue positions.
@@ -228,8 +233,8 @@ class Settlement:
         if not queue.is_over_quota:
             return
         if self.reader is Reader.AWAY:
-            while queue.entries and queue.is_over_quota:
-                self._drop(next(iter(queue.entries.values())), QUOTA)
+            while queue.is_over_quota and (oldest := queue.entries.oldest) is not None:
+                self._drop(oldest, QUOTA)
             return
         if self.reader is Reader.EXPECTED:
             self._trim_after(0)

@@ -19,7 +19,7 @@ class SavedState(msgspec.Struct, array_like=True):
     instance: int  # of the client that connected last
     expires_s: int  # how long the session is kept without a connection
     max_deliver: int  # the deliveries after which an unacknowledged notification becomes a dead letter
-    next_position: int  # the queue position to assign next
+    next_position: int  # the queue position to assign next, unless a stored segment ends later
     upto: int  # all notifications up to this queue position are acknowledged or removed
     settled: list[tuple[int, int]]
     """The ranges of queue positions above `upto` that are acknowledged or removed."""

@@ -87,7 +87,7 @@ def _stored(durable: DurableSession, is_drained: bool, clock: Clock) -> StoredPa
     held = next(iter(durable.subscriptions.values()), None)
     if held is None:
         return StoredPartition("", "", durable.unsettled, expires_s=durable.expires_s)
-    oldest = next(iter(durable.queue.entries.values() or durable.paused.entries.values()), None)
+    oldest = durable.queue.entries.oldest or next(iter(durable.paused.entries.values()), None)
     return StoredPartition(
         abridged(held.filter),
         held.policy.text,

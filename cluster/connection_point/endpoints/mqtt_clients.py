@@ -5,7 +5,7 @@ resulting bytes, and any frames it triggers, are buffered until `MqttClients.flu
 client gets one write per event, and the connection point is never re-entered.
 
 A device's single reading takes a shorter path: it needs no frame in either direction (`single_readings.py`).
-Likewise, a persistent session's QoS 1 notifications are sent and settled in batches, without frames.
+Likewise, a persistent session's QoS 1 notifications are sent and settled as ranges, without frames.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from cluster.connection_point.endpoints.forwarded_clients import (
 )
 from cluster.connection_point.endpoints.turns import Turns
 from cluster.connection_point.migration.moved_login import MovedLogin
-from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions, unhindered_session
+from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions, record_sent, unhindered_session
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.endpoint import PassedEndpoint, SocketEndpoint
@@ -48,7 +48,7 @@ from cluster.mqtt.connection import MqttConnection, TickTime
 from cluster.mqtt.link import CLOSED, MqttSettings
 from cluster.mqtt.moving import StateCodec
 from cluster.mqtt.payloads import PayloadReader
-from cluster.mqtt.plain_reading import MANY_PUBACKS, PUBACK_BYTES, PUBACK_HEAD
+from cluster.mqtt.plain_reading import PUBACK_BYTES, PUBACK_HEAD
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
 from cluster.wire.frames import Bye, ClientFrame, Dropped, HoldWill, Move, Relocate, ServerFrame, Welcome
@@ -237,15 +237,12 @@ class MqttEndpoint(SocketEndpoint):
     def send_unacknowledged(self, payload: bytes, matches: bytes, numbers: bytes) -> bool:
         return not self._is_disconnected and self._send(self._protocol.encode_unacknowledged(payload, matches, numbers))
 
-    def send_batch(self, positions: list[int], payload: bytes, numbers: bytes) -> bool:
+    def send_range(self, positions: range, payload: bytes, numbers: bytes) -> bool:
         durable = None if self._is_disconnected else unhindered_session(self.connection)
-        if durable is None or (begun := self._protocol.encode_batch(positions, payload, numbers)) is None:
+        if durable is None or (begun := self._protocol.encode_range(positions, payload, numbers)) is None:
             return False
         data, sent = begun
-        assert durable.mqtt is not None, "not an MQTT session"
-        durable.mqtt.sent |= sent
-        durable.journal.changed(durable, can_wait=True)  # an early PUBACK saves storing the identifier
-        durable.journal.expects_pubacks |= len(positions) >= MANY_PUBACKS and not durable.progress.is_half_free
+        record_sent(durable, sent)
         return self._send(data)
 
     def puback(self, sequence: int) -> bytes:

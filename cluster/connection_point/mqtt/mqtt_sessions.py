@@ -23,8 +23,9 @@ from cluster.connection_point.state.records import Connection, Refusal, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
 from cluster.helpers import fast_paths
+from cluster.mqtt.plain_reading import MANY_PUBACKS
 from cluster.wire.frames import BeginSession, Done, KeepIdentifiers, KeptIdentifiers, PublishAgain, Refused
-from cluster.wire.mqtt_state import MqttState, ReceivedMessage, login_time_of
+from cluster.wire.mqtt_state import IDENTIFIERS, MqttState, ReceivedMessage, SentRange, login_time_of
 
 Stored = TypeVar("Stored")
 
@@ -35,6 +36,17 @@ def unhindered_session(connection: Connection) -> DurableSession | None:
         return None
     durable = connection.session.durable
     return durable if fast_paths.ENABLED and durable is not None and durable.mqtt is not None else None
+
+
+def record_sent(durable: DurableSession, sent: SentRange) -> None:
+    """Store exchanges that have begun without a frame."""
+    state = durable.mqtt
+    assert state is not None, "not an MQTT session"
+    if state.sent_range is not None and not state.sent_range.is_followed_by(sent):
+        state.list_range()
+    state.sent_range = sent if state.sent_range is None else state.sent_range.joined(sent)
+    durable.journal.changed(durable, can_wait=True)  # an early PUBACK saves storing the identifier
+    durable.journal.expects_pubacks |= len(sent.copies) >= MANY_PUBACKS and not durable.progress.is_half_free
 
 
 class MqttSessions:
@@ -78,6 +90,7 @@ class MqttSessions:
                 durable.settlement.narrow_all(durable.subscriptions)
                 durable.save()
             return
+        state.list_range()
         gone = sorted({one.position for one in state.sent.values() if one.position not in durable.queue.entries})
         has_expired = session.ends_with_connection
         frame = KeptIdentifiers(state.sent, state.received, gone, has_expired, state.closed, durable.losses.has_gap)
@@ -99,7 +112,9 @@ class MqttSessions:
         state = durable.mqtt = durable.mqtt or MqttState()
         # Nothing waits for the identifiers of outgoing QoS 1 messages, or for freed ones.
         durable.save(can_wait=not (frame.request or frame.received))
-        _update(state.sent, frame.sent)
+        if frame.sent:
+            state.list_range()
+            _update(state.sent, frame.sent)
         if frame.received:
             home = session.publications.home  # a retransmission must reach the same exit point
             _update(state.received, {key: one and replace(one, home=home) for key, one in frame.received.items()})
@@ -113,6 +128,7 @@ class MqttSessions:
     def _begin(self, session: Session, frame: BeginSession) -> None:
         durable = session.as_durable
         state = durable.mqtt = durable.mqtt or MqttState()
+        state.list_range()
         # Otherwise the login has saved all this.
         if state.instance != session.instance or (frame.begins_anew and (state.sent or state.received or state.closed)):
             durable.save()
@@ -120,14 +136,21 @@ class MqttSessions:
             state.sent, state.received, state.closed = {}, {}, {}
         state.instance, session.ends_with_connection = session.instance, frame.ends_with_connection
 
-    def settle(self, durable: DurableSession, positions: dict[int, int]) -> None:
-        """Apply PUBACKs, as their Settle and KeepIdentifiers frames do. `positions` is by packet identifier."""
-        assert durable.mqtt is not None, "not an MQTT session"
-        were_sent = durable.settlement.acknowledge(positions.values())
-        assert were_sent, f"{durable.client_id} has an exchange for a position that was never sent: {positions}"
-        for packet_id in positions:
-            durable.mqtt.sent.pop(packet_id, None)
-        durable.mqtt.sent = durable.mqtt.sent or {}  # frees the hash table
+    def settle(self, durable: DurableSession, ended: range | dict[int, int]) -> None:
+        """Apply PUBACKs, as their Settle and KeepIdentifiers frames do. `ended` is from `Exchanges.take_pubacks`."""
+        state = durable.mqtt
+        assert state is not None, "not an MQTT session"
+        if isinstance(ended, range) and state.sent_range is not None and state.sent_range.first == ended.start:
+            state.sent_range = state.sent_range.without(len(ended))
+            durable.settlement.acknowledge_range(ended.start, ended.stop - 1)
+        else:
+            if isinstance(ended, range):  # only the stored exchanges have been listed
+                ended = {(position - 1) % IDENTIFIERS + 1: position for position in ended}
+            were_sent = durable.settlement.acknowledge(ended.values())
+            assert were_sent, f"{durable.client_id} has an exchange for a position that was never sent: {ended}"
+            if not ended.keys() <= state.sent.keys():
+                state.list_range()
+            _update(state.sent, dict.fromkeys(ended))
         can_wait = durable.progress.is_half_free
         durable.journal.changed(durable, can_wait=can_wait)
         durable.journal.expects_pubacks &= can_wait  # this subscriber must not wait for a slower one

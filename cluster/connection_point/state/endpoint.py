@@ -45,7 +45,7 @@ class ClientEndpoint(ABC):
         """
         return False
 
-    def send_batch(self, positions: list[int], payload: bytes, numbers: bytes) -> bool:
+    def send_range(self, positions: range, payload: bytes, numbers: bytes) -> bool:
         """Try to send a durable session's notifications without a frame. None may have a flag or be a rule's result."""
         return False
 

@@ -83,7 +83,7 @@ def _queue_stays_behind(kind):
 
     def take_over(old, session, *given, **named):
         old(session, *given, **named)
-        brought = [one for at, one in session.queue.entries.items() if at <= session.progress.inherited_upto]
+        brought = [one for one in session.queue.entries.values() if one.position <= session.progress.inherited_upto]
         for entry in brought if _kind_of(session) == kind else ():
             session.settlement.narrow(entry, b"")
 
@@ -108,7 +108,7 @@ def _count_all_as_sent(old, session, *given, **named):
 def _forget_exchanges(old, session, *given, **named):
     old(session, *given, **named)
     if session.mqtt is not None:
-        session.mqtt.sent = {}
+        session.mqtt.sent, session.mqtt.sent_range = {}, None
 
 
 def _take_only_keys(old, service, sender, request, **named):

@@ -100,7 +100,7 @@ def _check_progress(progress: DeliveryProgress) -> None:
     assert all(position in queue.entries for position in progress.deliveries)
     assert progress.delayed.keys() <= {*progress.flight, *progress.ready}
     assert progress.retries.keys() <= progress.deliveries.keys()
-    assert progress.exempt.keys() <= queue.entries.keys()
+    assert all(position in queue.entries for position in progress.exempt)
     assert len(progress.flight) <= min(progress._used, progress.window) + len(progress.exempt)
     assert all(position <= queue.stored for position in progress.flight), "sent and not stored"
     assert not queue.unstored.intersection(progress.flight), "sent and not stored"

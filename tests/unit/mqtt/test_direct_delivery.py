@@ -6,9 +6,12 @@ import random
 
 import pytest
 
-from cluster.config import Flow
+from cluster.config import Config, Flow
 from cluster.connection_point.client_requests import ClientRequests
 from cluster.connection_point.durable.entries import NotifyBatch
+from cluster.connection_point.durable.queue import SharedUsage
+from cluster.connection_point.durable.restoring import restore_session
+from cluster.connection_point.journal import Journal
 from cluster.helpers import fast_paths
 from cluster.messages import (
     COORDINATOR_PEER,
@@ -104,10 +107,20 @@ def test_the_fast_encoder_changes_nothing_that_a_persistent_session_gets(monkeyp
     assert fast == received_by_a_persistent_session(1)
 
 
+def stored_queues(fleet):
+    """Return the positions, notifications and exchanges that a restart would find."""
+    found, config = [], Config()
+    for saved in fleet.assembly.session_disks[fleet.peer].read().sessions:
+        session = restore_session(saved, Journal(), SharedUsage(), config.durable, config.flow, 1 << 20)
+        session.mqtt.list_range()
+        found.append((session.upto, session.queue.next, list(session.queue.entries.values()), session.mqtt))
+    return found
+
+
 def exchanges_of_a_persistent_session(seed):
-    """Return all bytes and disk writes while a subscriber acknowledges in batches, partly out of order or twice."""
+    """Return all bytes and stored states while a subscriber acknowledges in batches, partly out of order or twice."""
     rng, (fleet, _) = random.Random(seed), with_persistent_subscriber(6, receive_maximum=8)
-    seen, open_ids = 0, []
+    seen, open_ids, stored = 0, [], []
     for _ in range(40):
         devices = rng.sample(range(1, 7), rng.randint(1, 6))
         payloads = rng.choices([b'{"n": 1}', b"\xff"], [20, 1], k=len(devices))
@@ -122,9 +135,10 @@ def exchanges_of_a_persistent_session(seed):
         if rng.random() < 0.2:
             answered.insert(rng.randint(0, count), rng.choice([9999, *answered]))
         fleet.send({0: b"".join(b"\x40\2" + packet_id.to_bytes(2) for packet_id in answered)})
-        fleet.wait(100)
+        fleet.wait(150)
+        stored.append(stored_queues(fleet))
     assert seen > 80
-    return fleet.written, fleet.assembly.session_disks[fleet.peer].read()
+    return fleet.written, stored
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -175,21 +189,40 @@ def test_a_single_notification_needs_no_frame_and_is_stored_as_with_frames(monke
                 publish(fleet, [1], 1)
                 fleet.send({0: b"\x40\2" + fleet.got(0)[answered].packet_id.to_bytes(2)})
                 fleet.wait(100)
-        return fleet.written, stores
+        return fleet.written, len(stores), stored_queues(fleet)
 
     direct = exchanges((NotifyBatch, "frame"), (ClientRequests, "handle"))
     monkeypatch.setattr(fast_paths, "ENABLED", False)
     assert direct == exchanges()
 
 
+@pytest.mark.parametrize("sizes", [(3, 3), (2, 2, 2)])
+def test_identifiers_wrap_within_a_range_and_between_two(sizes):
+    fleet, _ = with_persistent_subscriber(3)
+    durable = fleet.assembly.roles[fleet.peer].machine.parts.table.by_client_id["persistent"].durable
+    durable.queue.next += (65_532 - durable.queue.next) % 65_535
+    durable.save()
+    for size in sizes:
+        publish(fleet, range(1, size + 1), 1)
+    assert [one.packet_id for one in fleet.got(0)] == [65_532, 65_533, 65_534, 65_535, 1, 2]
+    fleet.wait(150)
+    assert stored_queues(fleet)[0][-1].sent.keys() == {65_532, 65_533, 65_534, 65_535, 1, 2}
+    acknowledge(fleet)
+    fleet.wait(150)
+    assert (durable.unsettled, stored_queues(fleet)[0][-1].sent) == (0, {})
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
 @pytest.mark.parametrize("is_acknowledged", [False, True])
-def test_after_a_crash_a_message_keeps_its_packet_identifier_unless_its_segment_was_deleted(is_acknowledged):
+def test_after_a_crash_a_message_keeps_its_packet_identifier_unless_its_segment_was_deleted(is_acknowledged, is_stored):
     fleet, _ = with_persistent_subscriber(1)
     for _ in range(3):
         publish(fleet, [1], 1)
         acknowledge(fleet)
     publish(fleet, [1], 1)
     (first,) = fleet.got(0)
+    if is_stored:
+        fleet.wait(150)
     if is_acknowledged:
         acknowledge(fleet)
         fleet.wait(100)

@@ -152,14 +152,14 @@ def test_what_changes_around_a_disconnect_is_saved_without_a_tick():
     assert saves[-1].window == 0, "or a crash would flag the message as redelivered"
 
 
-def test_a_message_saves_the_session_once_and_a_tick_adds_no_write_while_writes_are_frequent():
+def test_messages_save_no_state_and_a_tick_adds_no_write_while_writes_are_frequent():
     fleet, saves = with_saves()
     for _ in range(3):
         exchange(fleet, [1])
     fleet.wait(50)
-    assert (len(saves), len(segments(fleet))) == (3, 1)
+    assert (len(saves), len(segments(fleet))) == (0, 1)
     fleet.wait(50)
-    assert (len(saves), len(segments(fleet))) == (3, 0)
+    assert (len(saves), len(segments(fleet))) == (1, 0)
 
 
 def test_a_shared_rule_costs_the_same_in_a_larger_fleet():

@@ -1,0 +1,105 @@
+"""Checks a queue of ranges against a dictionary, and sending by ranges against sending one by one."""
+
+from __future__ import annotations
+
+import random
+from types import SimpleNamespace
+
+import msgpack
+import pytest
+from msgspec.structs import replace
+
+from cluster.config import Flow
+from cluster.connection_point.durable import delivery_progress, entry_ranges
+from cluster.connection_point.durable.entries import OwedNotification
+from cluster.connection_point.durable.entry_ranges import EntryRanges
+from cluster.connection_point.journal import SaveSession
+from cluster.connection_point.queue.guard import Guard
+from tests.support.cluster.durable_home import Home, chunk
+from tests.support.cluster.invariants import check_durable_session
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_ranges_behave_like_a_sorted_dictionary(seed, monkeypatch):
+    rng, ranges, model = random.Random(seed), EntryRanges(), {}
+    monkeypatch.setattr(entry_ranges, "RANGE_MAX", longest := rng.choice([1, 4, 1024]))
+    for _ in range(200):
+        first = rng.choice([rng.randint(1, 60), max(model, default=0) + 1, min(model, default=1)])
+        positions = range(first, first + rng.randint(1, 10))
+        if model.keys().isdisjoint(positions) and rng.random() < 0.8:
+            added = [OwedNotification(position, ("p", 1, 1), position, b"", b"") for position in positions]
+            model |= zip(positions, added, strict=True)
+            ranges.add(added)
+        else:
+            removed = ranges.remove(first, positions[-1])
+            assert [one for part in removed for one in part] == [model.pop(at) for at in positions if at in model]
+            assert all(part[-1].position - part[0].position + 1 == len(part) for part in removed)
+        assert (list(ranges), list(reversed(ranges))) == (sorted(model), sorted(model, reverse=True))
+        assert (len(ranges), ranges.oldest) == (len(model), model.get(min(model, default=0)))
+        assert all(0 < len(part) <= longest for part in ranges._ranges)
+        for at in range(first - 2, first + 12):
+            assert (at in ranges, ranges.get(at)) == (at in model, model.get(at))
+            found = ranges.slice(at, 3)
+            assert found == [model[at + offset] for offset in range(len(found))]
+            assert (at in model) <= len(found) <= 3
+
+
+def frames_sent(seed):
+    """Return each frame's positions under random limits, permissions, refusals and acknowledgements."""
+    rng, sent = random.Random(seed), []
+    home = Home(flow=replace(Flow(), flight_bytes=rng.choice([500, 3000, 1 << 20])))
+    home.attach(rng.choice([7, 100]))
+    session = home.session
+    permission = SimpleNamespace(admits=lambda payload: msgpack.unpackb(payload)["n"] % 11 > 0)
+    for step in range(60):
+        session.push(chunk(100 * step, rng.randint(1, 40)))
+        if rng.random() < 0.7:
+            home.sync()
+        batches = session.take(Guard(permission) if rng.random() < 0.2 else None)
+        sent.append([[entry.position for entry in batch.entries] for batch in batches])
+        flight = sorted(session.progress.flight)
+        if flight and rng.random() < 0.3:
+            assert session.settlement.refuse([rng.choice(flight)], session.redelivered_for, 0)
+        assert session.acknowledge(flight if rng.random() < 0.5 else rng.sample(flight, len(flight) // 2))
+        check_durable_session(session)
+    return sent
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_ranges_are_sent_like_single_notifications(seed, monkeypatch):
+    by_range = frames_sent(seed)
+    assert any(len(frame) > 1 for frames in by_range for frame in frames)
+    monkeypatch.setattr(delivery_progress, "RUN_MAX", 1)
+    assert by_range == frames_sent(seed)
+
+
+def test_a_removed_position_may_lie_within_a_range_in_the_send_order():
+    home = Home()
+    home.attach()
+    home.session.push(chunk(1, 4))
+    home.sync()
+    home.session.progress.ready.insert(2, 99)  # as when a live match is removed between two pages of retained messages
+    assert home.take() == [(1, False), (2, False), (3, False), (4, False)]
+    check_durable_session(home.session)
+
+
+@pytest.mark.parametrize(("acknowledged", "remaining"), [(6, [7, 8, 9]), (7, [8, 9]), (9, [])])
+def test_a_restart_derives_the_positions_of_a_client_that_keeps_up(acknowledged, remaining):
+    home = Home()
+    home.attach()
+    for first in (1, 4, 7):
+        home.session.settlement.acknowledge_range(1, first - 1)  # as an MQTT client's PUBACKs do
+        home.session.push(chunk(first, 3))
+        home.disk.ask(batch := home.journal.take())
+        assert SaveSession not in map(type, batch.writes)
+        home.stored()
+        home.take()
+    if acknowledged > 6:
+        home.session.settlement.acknowledge_range(7, acknowledged)
+        home.journal.changed(home.session)
+        home.sync()
+    home.crash()
+    check_durable_session(home.session)
+    home.session.push(chunk(10, 1))
+    home.attach()
+    assert home.take() == [*((position, True) for position in remaining), (10, False)]
