@@ -52,6 +52,8 @@ A larger batch takes too long to process.
 """
 SATURATED_FACTOR, SATURATED_MS_MAX = 3, 30
 """A saturated process multiplies the batching delay by this factor, up to this many milliseconds."""
+HELD_PUBACKS = 40
+"""Up to this many PUBACKs of a subscriber wait for the round of a saturated process, unless it is `awaited`."""
 HURRIED_FACTOR = 0.5
 """A process with time to spare multiplies it by this."""
 TURN_READS = 256
@@ -158,13 +160,15 @@ class Gathering:
                 self._waiting[connection] = ClientBytes(connection, earlier.data + data, now_us)
                 return True
             self._dispatch(self._waiting.pop(connection))
-        if len(data) >= MANY_PUBACKS * PUBACK_BYTES and data[0] == PUBACK:
+        if has_many_pubacks := len(data) >= MANY_PUBACKS * PUBACK_BYTES and data[0] == PUBACK:
             silent_us = 0  # this subscriber was not idle, but has waited for a commit
         is_delayable = len(data) <= SMALL_BYTES and connection not in self.awaited
         if is_delayable and silent_us >= SILENT_US and self.wait_ms and self._count_sporadic(now_us):
             self._was_sporadic.add(connection)
         else:
             is_reply = connection in self._was_sporadic and self._is_busy and len(data) == 4 and data[0] == PUBACK
+            if has_many_pubacks and self.pace is Pace.SATURATED:  # their commit waits for the round anyway
+                is_reply = is_delayable and self._is_busy and len(data) <= HELD_PUBACKS * PUBACK_BYTES
             self._was_sporadic.discard(connection)
             if not (is_reply or (is_delayable and self._is_behind)):
                 self._dispatch(read)

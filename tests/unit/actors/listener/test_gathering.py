@@ -101,6 +101,23 @@ async def test_only_the_first_puback_after_a_delayed_read_waits():
     assert [gathering.take(ClientBytes(399, b"\x40\2\0\1", NOW_US + 5000)) for _ in range(2)] == [True, False]
 
 
+@pytest.mark.parametrize(
+    ("pace", "pubacks", "awaited", "is_held"),
+    [
+        (Pace.SATURATED, 12, {}, True),
+        (Pace.NORMAL, 12, {}, False),
+        (Pace.SATURATED, 12, {0: None}, False),
+        (Pace.SATURATED, 2, {}, False),
+        (Pace.SATURATED, 41, {}, False),
+    ],
+)
+@simulated
+async def test_a_saturated_process_reads_a_subscribers_pubacks_with_its_round(pace, pubacks, awaited, is_held):
+    gathering, _ = await busy()
+    gathering.pace, gathering.awaited = pace, awaited
+    assert gathering.take(ClientBytes(0, b"\x40\2\0\1" * pubacks, 1000)) == is_held
+
+
 @simulated
 async def test_a_waiting_read_comes_before_its_clients_next_one_and_before_its_end():
     gathering, events = await busy()
