@@ -280,14 +280,13 @@ async def test_a_member_keeps_its_partition_while_it_acknowledges_a_long_batch()
 
 @pytest.mark.parametrize("finish", ["ack", "refuse"])
 @simulated
-async def test_a_member_keeps_a_partition_whose_unfinished_notification_a_reconnect_has_repeated(finish):
+async def test_a_member_keeps_a_partition_whose_unfinished_notification_a_move_has_repeated(finish):
     async with LocalCluster() as local:
         client, first = await join(local, partitions=1, manual_ack=True)
         _, second = await join(local, partitions=1)
         await publish(local, range(3))
         (current,) = await first.take(1)
-        for link in links_of(client, first):
-            link.abort()
+        await local.admin.scale(replace=[("connection_point", 0)])
         await asyncio.sleep(1)
         client.stop()
         assert await drain(second, 5) == []
