@@ -4,7 +4,8 @@ MQTT identifies a subscription by its text, and the connection point by a number
 updates the subscription under its number, so its queued messages are kept [3.8.4-4]. The client must also get the
 retained messages again, but the connection point sends those only to new subscriptions. So a temporary *second
 subscription*, or *fetcher*, with the same filter gets them. This causes no duplicates, since one notification lists all
-matching subscriptions.
+matching subscriptions. The fetcher is closed after its last NotifyValid frame. A persistent session gets its retained
+messages from its queue, and an empty such frame once it has acknowledged them.
 
 A durable session stores only filters. To restore a persistent session, the client's text and options are therefore
 embedded in the filter, in an `or` branch that is never true.

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
-from itertools import chain, islice
+from itertools import chain, islice, takewhile
 
 from cluster.config import Config
 from cluster.connection_point.clients.sweep import Sweep
@@ -29,6 +29,7 @@ from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers.empty import NO_DICT
 from cluster.messages import Log, RetainedPublication
 from cluster.wire.frames import NotifyValid
 from cluster.wire.sequences import Key, Watermarks
@@ -162,6 +163,19 @@ class InitialDelivery:
             durable.reservations.fill(initial.number, batch)
             self._counters["valid_given"] += len(batch)
         return initial.is_exhausted
+
+    def end_fetchers(self, session: Session, durable: DurableSession) -> None:
+        """Report the end of each fetcher's retained messages, so that the MQTT connection closes the fetcher.
+
+        The client must have acknowledged them, because closing a subscription discards what is queued for it.
+        """
+        subscriptions, upto = session.subscriptions, durable.upto
+        fetchers = subscriptions.fetchers
+        if session.may_change:  # otherwise the Unsubscribe would wait for the move, and the move for its reply
+            for number in list(takewhile(lambda number: fetchers[number] <= upto, fetchers)):
+                del fetchers[number]
+                self._out.write(session, frame_of(number, [], last=True))
+            subscriptions.fetchers = fetchers or NO_DICT
 
     def _take(
         self, session: Session, initial: Initial, most: int

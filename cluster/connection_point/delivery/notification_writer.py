@@ -176,6 +176,8 @@ class NotificationWriter:
         connection = None if session.connection is None else self._table.connections[session.connection]
         is_welcomed = session.greeting is None
         if connection is not None and is_welcomed and connection.full_ms is None and connection.suspended_ms is None:
+            if session.subscriptions.fetchers:
+                self._initial_delivery.end_fetchers(session, durable)
             batches = durable.take(session.guard)
             # Drops go first: acknowledging a later position also settles a drop that a crash has undone.
             for drops in durable.take_drops():

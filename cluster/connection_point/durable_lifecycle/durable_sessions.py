@@ -38,6 +38,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import NO_OUTBOX, Refusal, Session
 from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers.empty import NO_DICT
 from cluster.language.context import names_in
 from cluster.messages import (
     ACCESS_POINT,
@@ -51,6 +52,7 @@ from cluster.messages import (
 )
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_MASK
 from cluster.messages.sessions import Deletion
+from cluster.mqtt.subscribing import FETCHER_BIT
 from cluster.users.gate import Gate
 from cluster.wire import columns, frames
 from cluster.wire.results import PUBLISHER_PREFIX
@@ -213,10 +215,13 @@ class DurableSessions:
         if durable.progress.is_open and session.subscriptions.in_force:
             session.greeting = None
             self._mqtt_sessions.greet(session, durable)
+            is_mqtt = self._table.is_mqtt(session)
+            fetchers = [number for number in durable.subscriptions if is_mqtt and number & FETCHER_BIT]
+            session.subscriptions.fetchers = dict.fromkeys(fetchers, durable.queue.next - 1) or NO_DICT
             resumed, listed = greeting
             # A device that never got its first CONNACK must learn that it has to subscribe.
             has_begun = durable.subscriptions or (durable.mqtt is not None and durable.mqtt.has_begun)
-            is_unused = self._table.is_mqtt(session) and not has_begun
+            is_unused = is_mqtt and not has_begun
             self._sessions.welcome(session, resumed and not is_unused, listed)
             self._table.touched[durable.number] = session
 

@@ -156,7 +156,8 @@ class MqttSessions:
         durable.journal.expects_pubacks &= can_wait  # this subscriber must not wait for a slower one
         session = self._table.sessions[durable.number]
         session.stalled_ms = None
-        if durable.unsettled or session.subscriptions.serving or session.subscriptions.replays:
+        subscriptions = session.subscriptions
+        if durable.unsettled or subscriptions.serving or subscriptions.replays or subscriptions.fetchers:
             self._table.touched[durable.number] = session
 
     def _publish_again(self, connection: Connection, session: Session, frame: PublishAgain) -> None:

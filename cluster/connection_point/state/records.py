@@ -278,6 +278,11 @@ class ClientSubscriptions:
 
     An entry stays for as long as one of those publications may arrive again as a live match.
     """
+    fetchers: dict[int, int] = field(default_factory=lambda: NO_DICT)
+    """A persistent MQTT session's temporary subscriptions (`mqtt/subscribing.py`), oldest first.
+
+    Each has a queue position that none of its retained messages follows.
+    """
     retained_in_flight: deque[Match] = field(default_factory=lambda: NO_DEQUE)
     """The retained messages that a session without a disk received while they were still in flight.
 

@@ -33,6 +33,7 @@ from cluster.language.normal import NOTHING
 from cluster.language.normalise import Work
 from cluster.messages import subscription_id
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
+from cluster.mqtt.subscribing import FETCHER_BIT
 from cluster.wire import frames
 from cluster.wire.frames import INITIAL_VALID
 
@@ -110,6 +111,9 @@ class SubscriptionIntake:
             session.outbox.set_policy(frame.number, policy)
         if wants_retained and session.durable is not None:
             session.durable.reservations.open(frame.number, Initial(frame.number, normal_form))
+            if frame.number & FETCHER_BIT and self._table.is_mqtt(session):
+                subscriptions.fetchers = subscriptions.fetchers or {}
+                subscriptions.fetchers[frame.number] = session.durable.queue.next - 1
         elif wants_retained:
             initial = Initial(frame.number, normal_form)
             subscriptions.serving[frame.number] = subscriptions.initials[frame.number] = initial
@@ -125,6 +129,7 @@ class SubscriptionIntake:
             self._out.write(session, frames.Done(frame.request))
             return
         subscriptions.asked.pop(frame.number, None)
+        subscriptions.fetchers.pop(frame.number, None)
         self._replays.close(session, frame.number)
         self._rule_runner.lifetimes.close(session, frame.number)
         initial = subscriptions.serving.get(frame.number)
