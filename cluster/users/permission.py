@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from itertools import chain
 from typing import Any, Final
 
 import msgspec
@@ -22,10 +23,10 @@ from cluster.language.encoding import encode_normal
 from cluster.language.holds import normal_matches
 from cluster.language.inputs import tree_inputs, without_terms
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
-from cluster.language.normal import NOTHING, NormalForm
+from cluster.language.normal import NOTHING, NormalForm, OneOf
 from cluster.language.normalise import normal_form
 from cluster.language.printer import literal_text, text_of
-from cluster.language.tree import EVERYTHING, Membership, Tree, all_of, any_of, comparison, walk
+from cluster.language.tree import EVERYTHING, Comparison, Membership, Tree, all_of, any_of, comparison, walk
 from cluster.mqtt.payloads import PayloadReader
 from cluster.users.document import UNLIMITED, Role, UsersDocument
 from cluster.users.names import INTERNAL_USER, prefix_of
@@ -52,6 +53,8 @@ from cluster.wire.split import READINGS, readings_in
 
 QUOTED_CHARACTERS: Final = 500
 """How much of a role's filter a refusal quotes. The filter of an imported ACL can have hundreds of kilobytes."""
+FEW_CLAUSES: Final = 32
+"""The size of a role's filter up to which testing a topic against it is too cheap to be charged as filter work."""
 _NOWHERE: Final[NormalForm] = ()
 _WITHOUT_RULES: Final = PayloadReader()
 
@@ -178,6 +181,8 @@ class Permission:
             return normal_form(wanted, limits)
         if self._receive_tree is None:
             raise FilterNotPermittedError("never true: this user receives nothing")
+        if type(wanted) is Comparison and self._grants_topic(wanted, limits):
+            return ((OneOf("topic", (wanted.value,)),),)
         permitted = self._receive_tree
         check_tested(tested := tree_inputs(wanted))
         asks_for_results = NAME_ATTRIBUTE in tested
@@ -195,6 +200,19 @@ class Permission:
             with suppress(FilterError):  # omit the restart notices if they would exceed the filter limits
                 return normal_form(all_of((any_of((permitted, NOTICES)), wanted)), limits)
         return form
+
+    def _grants_topic(self, wanted: Comparison, limits: FilterLimits) -> bool:
+        """Return True if a filter is one exact topic, and the role tests only topics and permits that one.
+
+        The role then adds nothing to the filter. Returning devices subscribe like this by the thousand.
+        """
+        form = self.receive_form
+        if wanted.attribute != "topic" or wanted.operator != "==" or len(form) > min(FEW_CLAUSES, limits.conjunctions):
+            return False
+        for atom in chain(*form):
+            if getattr(atom, "attribute", "") != "topic":  # a test of a position has none
+                return False
+        return type(wanted.value) is str and normal_matches(form, {"topic": wanted.value})
 
     def admits(self, payload: bytes) -> bool:
         """Return whether the user may receive a publication, or all readings of a split message."""
