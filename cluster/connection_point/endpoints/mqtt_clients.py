@@ -1,8 +1,8 @@
 """The endpoints of MQTT clients. `cluster/mqtt/connection.py` translates between their packets and frames.
 
-Frames made from a client's packets are submitted at once. A frame for the client is also translated at once, but the
-resulting bytes, and any frames it triggers, are buffered until `MqttClients.flush` runs at the end of the event. So a
-client gets one write per event, and the connection point is never re-entered.
+Frames made from a client's packets are submitted at once, unless they only subscribe. A frame for the client is also
+translated at once, but the resulting bytes, and any frames it triggers, are buffered until `MqttClients.flush` runs at
+the end of the event. So a client gets one write per event, and the connection point is never re-entered.
 
 A device's single reading takes a shorter path: it needs no frame in either direction (`single_readings.py`).
 Likewise, a persistent session's QoS 1 notifications are sent and settled as ranges, without frames.
@@ -51,7 +51,7 @@ from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.plain_reading import PUBACK_BYTES, PUBACK_HEAD
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
-from cluster.wire.frames import Bye, ClientFrame, Dropped, HoldWill, Move, Relocate, ServerFrame, Welcome
+from cluster.wire.frames import Bye, ClientFrame, Dropped, HoldWill, Move, Relocate, ServerFrame, Subscribe, Welcome
 from cluster.wire.mqtt_state import LoginWill
 
 
@@ -216,6 +216,9 @@ class MqttEndpoint(SocketEndpoint):
             owner.pending[self._number] = self
         if link.is_over:
             self.flush()  # end the session now, since the next read may be this client's new connection
+        elif link.to_broker and {*map(type, link.to_broker)} == {Subscribe}:
+            # A returning fleet is served faster if all its packets are parsed first, which suits the CPU's caches.
+            owner.pending[self._number] = self
         elif link.to_broker and self._home is None:
             frames, link.to_broker = link.to_broker, []
             owner.turns.submit(self.connection, frames)
