@@ -13,6 +13,7 @@ embedded in the filter, in an `or` branch that is never true.
 
 from __future__ import annotations
 
+import re
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -69,6 +70,7 @@ _CARRIED = " or not true and mqtt == "
 
 It is a clause that is never true. The subscription follows it, in base64.
 """
+_WITH_CARRIED = re.compile(rf'\((topic [^()]*)\){_CARRIED}"[A-Za-z0-9+/=]*"')
 
 
 RETAINED_ALWAYS, RETAINED_NEVER = 0, 2  # values of the option Retain Handling; 1 means only for a new subscription
@@ -471,6 +473,15 @@ def carried_text(filter: str) -> str:
     """Return the MQTT subscription text embedded in a persistent session's filter, or "" if there is none."""
     carried = _carried_in(filter)
     return "" if carried is None else carried.options.topic_filter
+
+
+def without_carried(filter: str, limits: FilterLimits) -> str:
+    """Return a persistent session's usual filter without the clause that is never true, which is slow to parse.
+
+    Any other filter is returned unchanged.
+    """
+    found = _WITH_CARRIED.fullmatch(filter)
+    return found[1] if found and len(filter.encode()) <= limits.text_bytes else filter
 
 
 def _carried_in(filter: str) -> _Carried | None:

@@ -34,6 +34,7 @@ from cluster.mqtt.packets import Properties
 from cluster.mqtt.reasons import malformed
 from cluster.mqtt.topics import (
     CLIENT_TOPICS,
+    OWN_TOPIC,
     SYSTEM_TOPICS,
     WANTED_TOPICS,
     check_topic_filter,
@@ -49,6 +50,8 @@ WHERE = "where"
 SHARED = "$share/"
 WHERE_PROPERTY = "$where"
 
+_ONE_TOPIC = re.compile(r"[^$?+#]+")
+"""Matches the usual subscription: a topic that needs no parsing, unless it has a special first level."""
 _ENCODED = re.compile(r"%(2F|2B|23|25)", re.IGNORECASE)
 _WHOLLY_ENCODED = re.compile(r"(?:[A-Za-z0-9\-_.!~*'()]|%[0-9A-Fa-f]{2})*")
 _OPERATOR = re.compile("(>=|<=|>|<|=)")
@@ -118,6 +121,8 @@ def read_subscription(
         ViolationError: The topic filter is malformed, which closes the connection.
         FilterError: The content filter is invalid, which refuses only this subscription.
     """
+    if _ONE_TOPIC.fullmatch(text) and not properties.user_property and not text.startswith((f"{where}/", OWN_TOPIC)):
+        return TopicSubscription(text, text, tree.Comparison("topic", "==", text))
     group, asked = _shared(text)
     conditions = []
     echo = warning = ""

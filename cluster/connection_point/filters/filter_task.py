@@ -27,6 +27,7 @@ from cluster.language.replay_clauses import age_us, split_past
 from cluster.language.text import template_of_text
 from cluster.language.tree import Tree
 from cluster.messages import Definition
+from cluster.mqtt.subscribing import without_carried
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.subscription import read_subscription
 from cluster.users.permission import Permission
@@ -70,7 +71,7 @@ class FilterTask(Struct, frozen=True):
             if names_in(filter):
                 template, form = template_of_text(filter, limits), b""
             else:
-                read = read_filter(filter, limits)
+                read = read_filter(without_carried(filter, limits), limits)
                 template, form = read.tree, permitted_form(read, self.permission, limits)
         except FilterError as error:
             return ParsedSubscription(Work.merges - before, error)

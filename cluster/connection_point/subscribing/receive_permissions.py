@@ -40,6 +40,7 @@ from cluster.language.filter import read_filter
 from cluster.language.normal import NOTHING
 from cluster.messages import COORDINATOR_PEER, Again, Send, UsersInForce
 from cluster.messages.ids import SESSION_MASK
+from cluster.mqtt.subscribing import without_carried
 from cluster.rules.subscription import is_shared, read_subscription
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
@@ -240,7 +241,7 @@ class ReceivePermissions:
                 return encode_normal(NOTHING)
         form = former
         try:
-            parsed = read_filter(spelling, self.limits)
+            parsed = read_filter(without_carried(spelling, self.limits), self.limits)
             form = encode_normal(parsed.normal_form)
             return permitted_form(parsed, session.permission, self.limits)
         except FilterError as error:
