@@ -256,9 +256,11 @@ class Device(MqttClient):
                 continue  # it was disconnected to move, before it could leave
             is_calm = connection.is_processed and run.was_calm(connection.began)
             owed = [*connection.unanswered] if is_calm and not run.crashes else []
-            # A crash holds the wills that it restores, and the device's return then drops them.
+            # A crash or a disconnect for a move holds the will, and the device's return then drops it.
             following = [one for one in self.connections if one.is_in and one.began > connection.began]
-            may_be_held = following and run.faults.has_lost_point(connection.began, following[0].entered)
+            may_be_held = following and (
+                connection.socket.was_moved or run.faults.has_lost_point(connection.began, following[0].entered)
+            )
             if connection.said_goodbye:
                 unwanted += [connection.will] if is_calm and not run.crashes else []
             elif connection.will and (not following or ((is_calm or self.is_persistent) and not may_be_held)):
