@@ -64,10 +64,6 @@ def number_in(text: bytes) -> int:
     return int(re.search(rb"m(\d+)m", text)[1])
 
 
-def numbers_in(text: bytes) -> set[int]:
-    return set(map(int, re.findall(rb"m(\d+)m", text)))
-
-
 def reading(rng, number, user):
     """Return the attributes of a random reading, which sometimes violate the user's role."""
     values = {"id": f"m{number}m", "kind": rng.choice(["air"] * 9 + ["noise"]), "district": rng.choice((3, 5))}

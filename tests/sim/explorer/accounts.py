@@ -48,7 +48,6 @@ class Subscribed(Account):
         self._acknowledged = {}  # when each message's first delivery was acknowledged
         self._requests, self._confirmed = 0, inf  # the MQTT client's SUBSCRIBEs, and the time of the last one's SUBACK
         self._former, self._last_before = set(), {}  # what only its former sessions have received, and how far
-        self.lost_in_flight = set()  # the numbers of the QoS 0 messages that a crash has caught on a lane
         self.since = -inf if is_complete else inf
 
     def excuse(self, exception, since=-inf):
@@ -110,7 +109,7 @@ class Subscribed(Account):
 
     def may_get(self, message, part):
         is_excused = self._excused_from <= message.answered and message.sent <= self._excused_until
-        if is_excused or message.number in self.lost_in_flight or not message.topic.startswith(self._prefix):
+        if is_excused or not message.topic.startswith(self._prefix):
             return False
         if (message, part) in self.got:
             return True

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
 from functools import partial
 from itertools import permutations
 from math import inf
@@ -13,7 +12,6 @@ from msgspec.structs import replace
 
 from actors.runtime.start import CLOSING_S
 from cluster import messages as m
-from cluster.connection_point.channel import PeerChannel
 from cluster.membership.member import DOWNSTREAM
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, COORDINATOR_PEER, EXIT_POINT, Peer
 from cluster.testing import assembly as assembly_module
@@ -34,7 +32,6 @@ class SiteFaults(Faults):
 
     lost_rows: the rows of the matched output that a power failure has lost, by publisher and sequence.
     has_lost_sockets: a connection point has crashed, or the cluster has restarted.
-    forwarded: the frames that a session's home has sent to the connection point with its socket, by connection.
     """
 
     def __init__(self, site):
@@ -42,10 +39,7 @@ class SiteFaults(Faults):
         self.restarted_at, self.lost_rows, self.has_lost_sockets = -inf, set(), False
         self.pending = []  # the tasks of the faults that take time
         self._held, self._donors = None, {}
-        self.forwarded = defaultdict(list)
         self.network.on_instruction.append(self._note_donor)
-        send = PeerChannel.send
-        site.patch(PeerChannel, "send", lambda *given: (self._note_forwarded(given[-1]), send(*given)))
 
     @property
     def has_held(self):
@@ -98,10 +92,6 @@ class SiteFaults(Faults):
     def _note_donor(self, peer, one):
         if type(one) is m.PassClient and one.connection in self.network.sockets:
             self._donors[self.network.sockets[one.connection].name] = peer
-
-    def _note_forwarded(self, message):
-        if type(message) is m.ToClient:
-            self.forwarded[message.client].append(message.data)
 
     def _crash(self, fault):
         site, network, victim = self.run, self.network, self.processes()[fault.action]

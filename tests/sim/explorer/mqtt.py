@@ -11,7 +11,7 @@ from cluster.mqtt import packets
 from tests.sim.client import require
 from tests.sim.combined.devices import Device, MqttClient
 from tests.sim.combined.ledger import Delivery
-from tests.sim.combined.messages import Message, number_in, numbers_in
+from tests.sim.combined.messages import Message, number_in
 from tests.sim.combined.roles import BOSS
 from tests.sim.explorer.accounts import COUNT, Subscribed
 from tests.sim.explorer.operations import DONOR
@@ -199,11 +199,9 @@ class Subscriber(Connected):
             self.account.excuse(connection.excuse, self.site.now - IN_FLIGHT_S)
 
     def _login_failed(self, connection, excuse):
-        # QoS 0 messages were in flight behind the CONNACK, on a lane from the session's home to the socket.
+        # The queued QoS 0 messages follow the CONNACK at once, so the session's home may have sent them, however old.
         if excuse in ("crashed", "forwarded") and self.is_persistent and not self._request.qos:
-            self.account.excuse(excuse, connection.began - IN_FLIGHT_S)
-            # A backlog is older than that, so only the messages that were seen on the lane count as in flight.
-            self.account.lost_in_flight.update(*map(numbers_in, self.site.faults.forwarded[connection.socket.number]))
+            self.account.excuse(excuse)
 
     def receive(self, connection, packet):
         if isinstance(packet, packets.SubackPacket | packets.UnsubackPacket):
