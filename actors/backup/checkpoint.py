@@ -6,9 +6,7 @@ from pathlib import Path
 
 from actors.backup.rollback import check_stopped
 from actors.startup.run_record import launch_lock
-from actors.storage import session_store
-from actors.storage.database import stored_format
-from actors.storage.dead_letter_files import DeadLetters, dead_letters_path
+from actors.storage.session_store import empty_log, session_files
 from actors.storage.shared_store import open_store
 from actors.storage.start_check import check_copies, database_records
 from actors.storage.store_import import copy_of, while_stopped
@@ -19,15 +17,8 @@ def checkpoint_directory(directory: Path) -> None:
     """Raises StoreError if a cluster is running, or a file is damaged or cannot be written."""
     with while_stopped(directory), copy_of(directory) as copy:
         check_copies(copy, database_records(directory))  # only a start does all that follows from a repair
-        # An older file has no log, and opening it would raise its format.
-        slots = [
-            slot
-            for slot in session_store.slots_in(directory)
-            if stored_format(session_store.sessions_path(directory, slot)) >= session_store.FORMAT
-        ]
-    for slot in slots:  # from here on, each file's own lock excludes a broker
-        letters = DeadLetters(dead_letters_path(directory, slot), 0)
-        session_store.SessionStore(session_store.sessions_path(directory, slot), letters).close()
+    for path in session_files(directory):  # from here on, each file's own lock excludes a broker
+        empty_log(path)
 
 
 async def checkpoint_store(config: Config) -> None:

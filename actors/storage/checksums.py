@@ -23,7 +23,7 @@ from typing import Any
 import msgspec
 
 from actors.storage.commit_records import CommitRecord
-from actors.storage.database import WITH_LOG, is_damage, transaction
+from actors.storage.database import WITH_LOG, is_damage, transaction, without_log
 from cluster.helpers import fast_paths
 
 ROWS_PER_STATEMENT = 64
@@ -246,11 +246,12 @@ def begin_log(database: sqlite3.Connection, layout: Layout) -> None:
 
 
 def end_log(database: sqlite3.Connection, layout: Layout) -> None:
-    """Drop the log's table, which leaves a file like those of earlier releases. Call it in a transaction."""
+    """Drop the log's table. The format stays, because a rollback's copy has an older one. Call it in a transaction."""
     log = layout.log
     assert log is not None
     database.execute(f"DROP TABLE IF EXISTS {log.name}")
-    database.execute(f"PRAGMA user_version = {layout.format}")
+    (version,) = database.execute("PRAGMA user_version").fetchone()
+    database.execute(f"PRAGMA user_version = {without_log(version)}")
     if _accept_schema(database):
         database.execute("DELETE FROM totals WHERE name = ?", (log.checksum,))
 

@@ -150,7 +150,7 @@ def delete_sessions(directory: Path) -> None:
 
 
 def empty_log(path: Path) -> None:
-    """Move the log of a verified copy to its tables, so that every release can read the copy. Raises StoreError."""
+    """Move the log of a verified file to its tables, without raising its format. Raises StoreError."""
     with store_errors(path), contextlib.closing(connect(path, FORMAT, timeout_s=0)) as database:
         if LOG.name in schema_of(database):
             keep_totals(database, LAYOUT)

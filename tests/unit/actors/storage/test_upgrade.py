@@ -16,13 +16,15 @@ from actors.backup.rollback import roll_back_directory
 from actors.cli import main
 from actors.commands import restart_notes
 from actors.storage import postgres, session_store, store
-from actors.storage.database import StoreError, stored_format
+from actors.storage.database import WITH_LOG, StoreError, stored_format
 from actors.storage.start_check import replace_damaged_state
 from actors.storage.upgrade import COPY, RELEASES, RETURNING, WAIVER, keep_copy
 from actors.storage.users_file import write_users
 from actors.uplink import outbox_file
+from cluster.connection_point.journal import SaveSession
 from cluster.coordinator.stored_state import encode_state
 from cluster.users.secrets import StoredSecret
+from tests.support.session_stores import kill
 from tests.support.storage import MEMORY, opened, text_with
 
 NEW = {"coordinator.db": store.FORMAT, "sessions-3.db": session_store.FORMAT, "outbox.db": outbox_file.FORMAT}
@@ -40,6 +42,17 @@ def older(tmp_path):
         with closing(sqlite3.connect(directory / name)) as database:
             database.execute(f"PRAGMA user_version = {number}")
     return directory
+
+
+@pytest.fixture
+def killed(older):
+    """An older directory whose only session is still in the session log."""
+    sessions = opened(older)
+    sessions.write([SaveSession(1, b"killed")])
+    kill(sessions)
+    with closing(sqlite3.connect(older / "sessions-3.db")) as database:
+        database.execute(f"PRAGMA user_version = {OLD['sessions-3.db'] + WITH_LOG}")
+    return older
 
 
 def start(directory):
@@ -132,6 +145,28 @@ def test_a_link_copies_and_returns_only_its_outbox(older):
     assert list(formats(older / COPY)) == ["outbox.db"]
     rollback(older, "--yes")
     assert formats(older) == OLD
+
+
+def check_log_is_in_the_older_tables(directory):
+    with closing(sqlite3.connect(directory / "sessions-3.db")) as database:
+        assert database.execute("PRAGMA user_version").fetchone() == (OLD["sessions-3.db"],)
+        assert database.execute("SELECT state FROM sessions").fetchall() == [(b"killed",)]
+    start(directory)
+    assert not list(directory.glob("*damage*"))
+
+
+def test_a_rollback_returns_to_the_format_of_a_copy_that_has_a_session_log(killed):
+    start(killed)
+    with closing(opened(killed)) as sessions:
+        assert [one.state for one in sessions.read().sessions] == [b"killed"]
+    rollback(killed, "--yes")
+    assert formats(killed) == OLD
+    check_log_is_in_the_older_tables(killed)
+
+
+def test_a_checkpoint_empties_an_older_log_and_keeps_its_format(killed):
+    assert CliRunner().invoke(main, ["store", "checkpoint", "--directory", str(killed)]).exit_code == 0
+    check_log_is_in_the_older_tables(killed)
 
 
 class Crash(BaseException):
