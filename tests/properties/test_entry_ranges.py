@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.config import Flow
-from cluster.connection_point.durable import delivery_progress, entry_ranges
+from cluster.connection_point.durable import delivery_progress, entry_ranges, moving
 from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.entry_ranges import EntryRanges
 from cluster.connection_point.journal import SaveSession
@@ -103,3 +103,19 @@ def test_a_restart_derives_the_positions_of_a_client_that_keeps_up(acknowledged,
     home.session.push(chunk(10, 1))
     home.attach()
     assert home.take() == [*((position, True) for position in remaining), (10, False)]
+
+
+def test_a_shared_match_during_a_cut_is_stored_with_its_notification():
+    """After a crash, the receiver of the move would otherwise queue that publication again."""
+    home, match = Home(), (0, "p", 1, 1)
+    home.attach()
+    residence = home.session.residence
+    residence.offer(2, 1)
+    residence.cut()
+    moving.freeze(home.session)
+    home.disk.ask(home.journal.take())  # the session accepts notifications until this is on disk
+    residence.shared_matches.append(match)
+    home.session.push(chunk(1, 1))
+    home.sync()
+    home.crash()
+    assert (home.session.unsettled, home.session.residence.shared_matches) == (1, [match])

@@ -183,8 +183,9 @@ class DurableSession(SessionQueue):
         if self.paused.numbers:
             entries = list(filter(self._split_off_paused, entries))
         self.progress.writable_ready().extend(self.queue.push(entries))
-        # The stored window may be that of an ended connection, and a live match changes `Reservations.given`.
-        self._is_outdated |= not self.progress.window or bool(self.reservations.initials)
+        # The stored window may be that of an ended connection. The other two change with a match.
+        if not self.progress.window or self.reservations.initials or self.residence.shared_matches:
+            self._is_outdated = True
         self.journal.changed(self)
         self.trim()
         examined = b""

@@ -4,7 +4,7 @@ A migrating session needs the watermarks (`marks.py`) of only these publishers, 
 something that the session already has. Without this list, each session would take all of its connection point's
 watermarks along, and moving 5,000 devices that publish and subscribe would write 25 million rows.
 
-A durable session stores the list with each change, so it holds a three-byte *digest* of each publisher's client id. The
+A durable session stores the list with its state, so it holds a three-byte *digest* of each publisher's client id. The
 session takes the watermarks of all instances with a listed digest. A collision only adds a needless watermark.
 
 A publisher stays listed for at least `durable.publisher_away_s` after its last publication and after the last recovery
