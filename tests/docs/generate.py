@@ -228,6 +228,13 @@ def sdk_frames():
     return found | {"Structures within frames": list(dict.fromkeys(nested))}
 
 
+def _frame_fields(kind):
+    types = {name: text for base in reversed(own_bases(kind)) for name, text in inspect.get_annotations(base).items()}
+    for field in msgspec.structs.fields(kind):
+        default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
+        yield f"`{field.name}: {types[field.name]}{'' if field.required else f' = {default!r}'}`"
+
+
 def wire_protocol():
     found = sdk_frames()
     modules = sorted({kind.__module__ for kinds in found.values() for kind in kinds})
@@ -236,10 +243,15 @@ def wire_protocol():
     for title, kinds in found.items():
         yield f"### {title}"
         rows = [
-            (str(kind.__struct_config__.tag or "none"), f"`{kind.__name__}`", described(kind)[0].partition("\n\n")[0])
+            (
+                str(kind.__struct_config__.tag or "none"),
+                f"`{kind.__name__}`",
+                described(kind)[0].partition("\n\n")[0],
+                ", ".join(_frame_fields(kind)),
+            )
             for kind in sorted(kinds, key=lambda one: one.__struct_config__.tag or 0)
         ]
-        yield table(("tag", "name", "purpose"), rows)
+        yield table(("tag", "name", "purpose", "fields"), rows)
 
 
 def _signature(node):
