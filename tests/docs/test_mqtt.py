@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ast
+import asyncio
 import json
 import re
 
@@ -11,9 +13,13 @@ import yaml
 from actors.listener.web_socket import WebSocket
 from cluster.config import config_from
 from cluster.connection_point.mqtt.payload_rules import payload_reader
+from cluster.mqtt.packets import PublishPacket
 from cluster.mqtt.payloads import PayloadReader
 from cluster.readings.devices import with_devices
+from cluster.testing import LocalCluster
 from tests.support import manual
+from tests.support.conversation import conversation
+from tests.support.mqtt.device import Device
 
 
 def test_payloads_have_these_attributes() -> None:
@@ -64,3 +70,22 @@ def test_the_websocket_example_admits_these_pages(origin: str, is_local: bool, s
         "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n".encode()
     )
     assert socket.to_send().startswith(b"HTTP/1.1 %d " % status)
+
+
+@conversation
+async def test_the_decoder_republishes_a_binary_payload_and_survives_a_bad_one() -> None:
+    (code,) = manual.blocks(manual.page("reference/limits.md"), "python")
+    async with LocalCluster() as cluster:
+        async with cluster.connect("decoder", durable=True) as earlier:
+            await earlier.subscribe('topic matches "raw/+"')
+        device = await Device().connect(await cluster.listen_mqtt())
+        await device.subscribe("air/#")
+        device.send(PublishPacket("raw/d7", b"\xff"), PublishPacket("raw/d7", b"\xff\xc9\x28"))
+        names = {"connect": lambda _, **options: cluster.connect(**options), "url": ""}
+        running = asyncio.create_task(eval(compile(code, "example", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names))
+        topic, payload = await device.message()
+        assert topic == "air/d7"
+        assert json.loads(payload).items() >= {"temp": -5.5, "humidity": 40}.items()
+        running.cancel()
+        await asyncio.wait([running])
+        await Device.close_all()
