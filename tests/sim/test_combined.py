@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from cluster.connection_point import machine
+from cluster.connection_point.endpoints.single_readings import accept_reads
 from cluster.users.permission import Permission
 from tests.sim.combined.mutants import MUTANTS
 from tests.sim.combined.roaming import ALONE
@@ -148,6 +150,21 @@ def test_a_fleet_with_a_restricted_role_enters_the_loop_for_single_readings(monk
     monkeypatch.setattr(Permission, "leaves_unchanged", record)
     assert [play(seed, forced="fleet,fleet-role,users,crash").failure for seed in range(2)] == [None, None]
     assert set(entered) == {(False, True)}
+
+
+def test_a_saturated_connection_point_gets_readings_together_with_other_reads(monkeypatch):
+    round_sizes = []
+
+    def record(reads, parts, clients):
+        before = parts.counters["accepted"]
+        accept_reads(reads, parts, clients)
+        if parts.counters["accepted"] > before:
+            round_sizes.append(len(reads))
+
+    monkeypatch.setattr(machine, "accept_reads", record)
+    features = "traffic,devices,qos1,mqtt-session,fleet,saturated,crash"  # a fleet alone sends too rarely to coincide
+    assert [play(seed, forced=features).failure for seed in range(2)] == [None, None]
+    assert max(round_sizes) > 1
 
 
 def test_a_seed_with_all_workloads_is_the_same_run_each_time():

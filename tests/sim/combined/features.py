@@ -20,8 +20,9 @@ The feature `skew` sets the exit points' clocks wrong by up to three hours, and 
 `roaming` is the only workload and there are no users, the connection points' clocks are wrong too.
 
 The feature `no-fast-paths` turns off every fast path in about one seed of seven, so that the general paths also get the
-simplest messages. The feature `saturated` makes the connection points hold their commits, and with `paced` the exit
-points then hold even lone readings. With `bursts`, saturation keeps beginning and ending.
+simplest messages. The feature `saturated` makes the connection points read their sockets in rounds and hold their
+commits, and with `paced` the exit points then hold even lone readings. With `bursts`, saturation keeps beginning and
+ending.
 
 To add a fault, give it a chance here, and list its function under that name in `Faults` or in a workload's `faults`.
 """

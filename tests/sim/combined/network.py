@@ -18,6 +18,7 @@ from tests.support.conversation import SimulatedLoop
 from tests.support.users.tokens import NOW_S
 
 TICK_S = 0.2
+ROUND_S = 0.01
 READ_BYTES = 4096
 SKEWS_S = (0, 0, 0.02, 3, -3, 3 * 3600, -3 * 3600)
 
@@ -116,14 +117,24 @@ class Socket(asyncio.Transport):
         if self.must_catch_up and not self._up:
             self.must_catch_up = False
             network.feed(self.peer, m.ClientCaughtUp(self.number))
-        if not self._up or self.is_paused or self.peer in network.suspended:
+        if not self.is_readable:
             return
-        data = b""
+        if self._up[0] is None:
+            self._release()
+        elif network.gathers and not self.is_unread:
+            network.gather(self)
+        else:
+            network.feed(self.peer, self.read())
+            self.wake_for_rest()
+
+    @property
+    def is_readable(self):
+        return bool(self._up) and not self.is_paused and self.peer not in self._network.suspended
+
+    def read(self):
+        network, data = self._network, b""
         while self._up and self._up[0] is not None:
             data += self._up.popleft()
-        if not data:
-            self._release()
-            return
         size = min(READ_BYTES, network.rng.randint(1, len(data)) if network.rng.random() < 0.2 else len(data))
         if data[size:]:
             self._up.appendleft(data[size:])
@@ -131,7 +142,9 @@ class Socket(asyncio.Transport):
             self.is_unread, waited_us = False, int(1e6 * (network.loop.time() - self._written))
             has_left = list(self._up) == [None]  # the rest of a split read is still on its way, and so is the close
             network.feed(self.peer, m.ClientWaited(self.number, network.time_us(self.peer), waited_us, has_left))
-        network.feed(self.peer, m.ClientBytes(self.number, data[:size], network.time_us(self.peer)))
+        return m.ClientBytes(self.number, data[:size], network.time_us(self.peer))
+
+    def wake_for_rest(self):
         if self._up or self.must_catch_up:
             self.wake()
 
@@ -157,6 +170,8 @@ class Network:
         """Callbacks with a slice and the writes that it has just requested."""
         self.on_instruction, self.interruptions = [], []
         """Callbacks with a slice and each of its instructions, and those to call once before the next delivery."""
+        self.gathers, self._rounds = False, {}
+        """Whether a connection point gets its reads in rounds, and the sockets that wait for each one's round."""
         self.fails_to_pass, self._diverted = lambda: False, {}
         self._skews_s = defaultdict(float)
         self.assembly = kind(
@@ -248,6 +263,19 @@ class Network:
         elif type(event) is not m.Tick:
             self.suspended[peer].append(event)
         self.wake()
+
+    def gather(self, socket):
+        if socket.peer not in self._rounds:
+            self.loop.call_later(ROUND_S, self._read_round, socket.peer)
+        self._rounds.setdefault(socket.peer, {})[socket.number] = socket
+
+    def _read_round(self, peer):
+        waiting = self._rounds.pop(peer)
+        sockets = [one for number, one in waiting.items() if self.sockets.get(number) is one and one.is_readable]
+        if sockets:
+            self.feed(peer, m.ClientReads([one.read() for one in sockets]))
+        for one in sockets:
+            one.wake_for_rest()
 
     def land_writes(self, peer):
         """Commit a random part of a dying process's queued batches, of which it learns nothing."""

@@ -69,7 +69,7 @@ class Run:
         kind = CheckedAssembly if "references" in features else Assembly
         self.network = Network(self._config(), rng, SharingAssembly if features & {"one-process", "workers"} else kind)
         self.network.assembly.checks_messages = bool(features & {"references", "one-process"})  # it is slow
-        self.network.assembly.is_saturated = "saturated" in features
+        self.network.assembly.is_saturated = self.network.gathers = "saturated" in features
         if {"saturated", "bursts"} <= features:
             assembly, own = self.network.assembly, random.Random(f"bursts {seed}")
             self.network.on_instruction.append(lambda *_: setattr(assembly, "is_saturated", own.random() < 0.5))
