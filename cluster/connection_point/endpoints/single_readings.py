@@ -26,12 +26,8 @@ def accept_reads(reads: Iterable[ClientBytes], parts: Parts, clients: MqttClient
     """Accept the single readings among these reads, and pass the others to the clients' endpoints."""
     sockets, clock, intake = parts.connections.sockets, parts.clock, parts.publication_intake
     heads = READING_HEADS if fast_paths.ENABLED and not parts.membership.recovering else ()
-    now_ms, next_tick, remember, forwarder = (
-        clock.now_ms,
-        clients.next_tick,
-        parts.recent.accepted.append,
-        parts.forwarder,
-    )
+    now_ms, next_tick = clock.now_ms, clients.next_tick
+    remember, forwarder = parts.recent.accepted.append, parts.forwarder
     accepted = accepted_bytes = read_bytes = 0
     for number, data, now_us in reads:
         endpoint = sockets.get(number)

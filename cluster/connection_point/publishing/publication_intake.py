@@ -109,7 +109,6 @@ class PublicationIntake:
         self._counters = counters
         self._recent = recent
         self._forwarder = forwarder
-        self._journal = journal
         # The latest journal batch, and the latest claim on a replacing key, that any acknowledgement has waited for.
         self._awaited_batch = self._awaited_claim = 0
         self._recoveries = 0
