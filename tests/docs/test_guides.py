@@ -2,12 +2,14 @@
 
 import ast
 import asyncio
+import json
 import re
 import shlex
 
 import click
 import pytest
 import yaml
+from click.testing import CliRunner
 
 from actors.cli import main
 from actors.commands.edge import RunsByDefault
@@ -77,6 +79,29 @@ async def test_the_alarm_rules_and_context_variables_are_accepted():
             await client.subscribe(rule)
         await execute(blocks(page("reference/context.md"), "python")[0], {"client": client})
         assert client.context == {"lat": 40.4172, "lon": -3.7038, "limit": 40}
+
+
+def alarms_of(tmp_path, words, temps):
+    """Run the guide's first rule with these words on one reading a minute, and return (result type, minute)."""
+    rules = re.findall(r"^kittiwake [^']*'(.+ then .+)'", page("how-to/write-alarms.md"), re.MULTILINE)
+    start_s, path = 1_767_225_600, tmp_path / "readings.jsonl"
+    readings = ({"truck": "T1", "temp": temp, "time": start_s + 60 * minute} for minute, temp in enumerate(temps))
+    path.write_text("\n".join(map(json.dumps, readings)))
+    result = CliRunner().invoke(main, ["check", next(one for one in rules if words in one), "--against", str(path)])
+    assert result.exit_code == 0, result.output
+    results = [json.loads(line) for line in result.stdout.splitlines() if line.startswith("{")]
+    return [(one["what"], (one["at"] - start_s) / 60) for one in results]
+
+
+def test_a_sensor_is_stuck_after_an_hour_with_one_value(tmp_path):
+    temps = [4, 5] * 5 + [6] * 70 + [5]
+    assert alarms_of(tmp_path, "max(temp, 1h)", temps) == [("entered", 69), ("left", 80)]
+
+
+def test_only_an_alarm_that_lasts_is_escalated(tmp_path):
+    temps = [9] * 20 + [5] + [9] * 40 + [5]
+    assert alarms_of(tmp_path, "> 8 per truck", temps) == [("entered", 0), ("left", 20), ("entered", 21), ("left", 61)]
+    assert alarms_of(tmp_path, "lasting 30m", temps) == [("entered", 51), ("left", 61)]
 
 
 @conversation

@@ -121,9 +121,9 @@ def secure(reader, text):
 
 
 def write_alarms(reader, text):
-    log_in, define, publish, _rules, watch = blocks(text, "sh")
+    log_in, define, publish, _rules, escalate, watch = blocks(text, "sh")
     start_as_in(reader, "how-to/secure.md")
-    reader.run(log_in + define)
+    reader.run(log_in + define + escalate)
     chat = reader.start(tutorial_block("HTTPServer"))
     reader.run("echo http://127.0.0.1:8099/ > slack.url")
     reader.add_settings(*blocks(text, "yaml"))
