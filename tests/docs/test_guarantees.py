@@ -4,11 +4,13 @@ import re
 
 import pytest
 
+from docs.site.hooks import anchor
 from tests.docs.links_support import DOCS, ROOT
 from tests.sim.explorer.accounts import EXCEPTIONS
 
 PAGE = (DOCS / "reference/guarantees.md").read_text("utf-8")
-LISTED = {title: int(number) for number, title in re.findall(r"^(\d+)\. \*\*(.+?)\.\*\*", PAGE, re.MULTILINE)}
+LISTED = {title: int(number) for number, title in re.findall(r"^### (\d+)\. (.+)", PAGE, re.MULTILINE)}
+AFFECTED = r"(MQTT|SDK|HTTP|Sink|Uplink|Link|Rule|Condition|Subscriber|Any subscriber|Reader|`kittiwake sub)\b"
 CASES = "unit/mqtt/test_lost_and_repeated"
 SDK_CASES = "unit/client/test_lost_and_repeated"
 DURABLE = "unit/connection_point/durable/test_cluster"
@@ -129,14 +131,28 @@ def test_the_tests_of_an_exception_exist(title):
         assert f"def test_{name}(" in (ROOT / "tests" / f"{module}.py").read_text("utf-8")
 
 
-def test_the_table_refers_to_listed_exceptions():
-    numbers = {int(number) for number in re.findall(r"\((\d+)\)", PAGE.partition("\n## ")[0])}
+def test_the_page_refers_to_listed_exceptions():
+    numbers = {int(number) for number in re.findall(r"[(\[](\d+)[)\]]", PAGE)}
     assert numbers
     assert numbers <= set(LISTED.values())
 
 
-def test_each_exception_has_a_row_with_its_causes():
-    assert [int(number) for number in re.findall(r"^\| (\d+) \|", PAGE, re.MULTILINE)] == list(LISTED.values())
+def test_the_number_of_each_exception_links_to_its_anchor():
+    targets = dict(re.findall(r"^\[(\d+)\]: #(.+)", PAGE, re.MULTILINE))
+    assert targets == {str(number): anchor(f"{number}. {title}") for title, number in LISTED.items()}
+
+
+@pytest.mark.parametrize("title", LISTED)
+def test_each_case_names_who_is_affected_its_cause_and_what_prevents_it(title):
+    _normal_case, table = PAGE.partition(f". {title}\n\n")[2].partition("\n\n#")[0].split("\n\n")
+    header, _, *cases = table.splitlines()
+    assert header == "| who | what happens | due to | prevented by |"
+    assert cases
+    for case in cases:
+        who, _, cause, prevention = case.strip("| ").split(" | ")
+        assert re.match(AFFECTED, who), case
+        assert cause in {"setting", "MQTT", "inherent", "Kittiwake"}, case
+        assert cause != "setting" or not prevention.startswith("nothing"), case
 
 
 def test_each_excuse_of_the_explorer_is_a_listed_exception():
