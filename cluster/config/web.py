@@ -88,7 +88,7 @@ class WebSettings(Settings, frozen=True):
     listed quantity without a limit may be a boolean or text state.
     positions: Which positions the map shows. `with_quantity`: only those in readings of an offered quantity.
     `known_devices`: all positions of the devices that have sent such a quantity. `all`: also the other devices. null
-    depends on the visitor, and shows the public nothing new after an upgrade.
+    is `all` for logged-in visitors, and `with_quantity` for the others.
     outline: The map's background: a GeoJSON file, `madrid` or `laro`. null uses whichever of these two contains the
     stations, and otherwise the countries of the world.
     tiles: A URL template for map tiles, such as `https://tiles.example/{z}/{x}/{y}.png`.

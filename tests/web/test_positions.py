@@ -69,15 +69,13 @@ def mixed_fleet(now):
     ("is_new", "setting", "shown"),
     [
         (False, None, {"van": [60], "bus": []}),
-        (True, None, {"van": [60, 61], "bus": [63.5]}),
+        (True, None, {"van": [60], "bus": []}),  # also an upgraded container without a volume
         (True, "with_quantity", {"van": [60], "bus": []}),
         (False, "known_devices", {"van": [60, 61], "bus": [63.5]}),
         (False, "all", {"van": [60, 61], "bus": [63.5], "cow": [62]}),
     ],
 )
-async def test_the_public_sees_more_only_on_a_new_cluster_or_by_a_setting(
-    tmp_path, caplog, monkeypatch, source, is_new, setting, shown
-):
+async def test_the_public_sees_more_only_by_a_setting(tmp_path, caplog, monkeypatch, source, is_new, setting, shown):
     monkeypatch.setattr(log_once, "_logged", set())
     with_map_decision(None if is_new else StoredState(), tmp_path)
     readings = mixed_fleet(int(time.time()))
@@ -97,7 +95,7 @@ async def test_the_public_sees_more_only_on_a_new_cluster_or_by_a_setting(
             async with await asking(http, POSITION) as websocket:
                 async for message in websocket:
                     assert "picture" not in message.json()
-    assert ("web.positions" in caplog.text) == (not is_new and setting is None)
+    assert ("web.positions" in caplog.text) == (setting is None)
 
 
 @pytest.mark.full
@@ -209,8 +207,7 @@ async def photograph(page, name):
 async def test_a_herd_of_2000_without_a_quantity_is_on_the_map(tmp_path, browser):
     rng, now = random.Random(1), int(time.time())
     herd = [at(f"cow-{n}", now, rng.gauss(60.5, 0.2), rng.gauss(25, 0.5), battery=80) for n in range(2000)]
-    with_map_decision(None, tmp_path)
-    async with city(tmp_path, herd) as (url, publisher), opened(browser, url) as page:
+    async with city(tmp_path, herd, positions="all") as (url, publisher), opened(browser, url) as page:
         await expect(page.locator("#sentence")).to_have_text("2,000 devices are reporting")
         await expect(page.get_by_role("group", name="Quantity").get_by_role("button")).to_have_text(["Position"])
         await expect(page.locator(".credit")).to_contain_text("A group")

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-import math
 import sqlite3
 import time
 import weakref
@@ -23,7 +22,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from actors.storage.map_quantities import ALL_FOUND, HISTORY_FOLDER, began_with_positions
+from actors.storage.map_quantities import ALL_FOUND, HISTORY_FOLDER
 from actors.web.history.devices import StationPast, Track, changes_of, crossings_of, is_known, past_of, track_of
 from actors.web.history.index import DAY_MS, HistoryIndex, NewReadings, OutputPosition, prepare, transaction
 from actors.web.history.thinning import Chart, chart_of
@@ -90,8 +89,6 @@ class History:
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
         self.extractor = Extractor(self._columns, self.quantities, limits)
         self.visitor = visitor
-        self._is_new = False
-        self._checked_s = -math.inf
         self._prepared: tuple[Path, list[str]] | None = None
         self._positions: tuple[object, dict[int, OutputPosition]] = None, {}
         """The state of the index file when its positions were last read, and those positions."""
@@ -105,14 +102,12 @@ class History:
 
     @property
     def position_scope(self) -> Scope:
-        """Which positions the visitor sees. Without the setting, an upgrade shows the public nothing new."""
-        if self.config.web.positions is not None:
-            return self.config.web.positions
-        if self.visitor.is_logged_in:
-            return "all"
-        if not self._is_new and time.monotonic() - self._checked_s > POLL_S:  # the cluster may start after its page
-            self._is_new, self._checked_s = began_with_positions(self.config.directory), time.monotonic()
-        return "with_quantity" if not self._is_new else "all" if self.quantities.finds else "known_devices"
+        """Which positions the visitor sees.
+
+        Without the setting, an upgrade shows the public nothing new. A new cluster is no exception, because an
+        upgraded container without a volume looks the same.
+        """
+        return self.config.web.positions or ("all" if self.visitor.is_logged_in else "with_quantity")
 
     def notice_position(self, source: Source) -> bool:
         """Record that a position has come from this kind of reading, and return whether it moves a marker."""
