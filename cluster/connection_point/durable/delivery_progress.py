@@ -10,9 +10,10 @@ A notification that is refused repeatedly is retried with exponential backoff. O
 for a retry is *exempt*: it widens the window by its own slot until it is settled. That is limited to one `flow` queue,
 so a client that refuses everything finally applies the same backpressure as one that does not read.
 
-A delay outlasts its connection. The next connection still gets the notification in its turn, but flagged as delayed, so
-that the client holds it back as if it had just refused it. Skipping it instead would break the order on which the first
-window's flags and the client's cumulative acknowledgements rely.
+A backoff alone ends with its connection, so that a repaired consumer retries at once. A delay that the client has
+requested outlasts it. The next connection still gets the notification in its turn, but flagged as delayed, so that the
+client holds it back as if it had just refused it. Skipping it instead would break the order on which the first window's
+flags and the client's cumulative acknowledgements rely.
 """
 
 from __future__ import annotations
@@ -120,7 +121,7 @@ class DeliveryProgress:
         self.delayed: dict[int, int] = NO_DICT
         """The retry time in ms of each refused notification in `flight`, or in `ready` after a login, by position."""
         self.retries: dict[int, Retry] = NO_DICT
-        """The same delays for later connections, by position."""
+        """Those of them that the client has requested, for later connections."""
         self.exempt: dict[int, int] = NO_DICT
         """The size in bytes of each exempt notification, by position."""
         self._exempt_bytes = 0

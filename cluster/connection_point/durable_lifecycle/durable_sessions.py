@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
+from itertools import compress
 
 from cluster.connection_point.clients.deletions import Deletions
 from cluster.connection_point.clients.sessions import SessionFactory
@@ -316,7 +317,7 @@ class DurableSessions:
         ):
             raise Refusal("malformed", "Settle names a position that was never sent")
         if durable.progress.delayed:
-            durable.progress.record_delays(refused, now_ms, self._clock.time_us // 1000)
+            durable.progress.record_delays(compress(refused, delays_ms), now_ms, self._clock.time_us // 1000)
             self._retrying[durable.number] = durable
         if not (handed or refused):  # an empty frame reports progress on other queues; reading alone is no progress
             durable.settlement.waited_ms = 0

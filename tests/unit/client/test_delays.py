@@ -96,17 +96,21 @@ async def test_a_cumulative_acknowledgement_spares_what_an_earlier_run_has_refus
         assert numbers(await drain(stream, DELAY_S + 1)) == [0]
 
 
+@pytest.mark.parametrize("kind", ["group", "session"])
 @simulated
-async def test_the_backoff_continues_too():
+async def test_a_restart_ends_a_backoff_unless_a_delay_was_requested(kind):
     async with LocalCluster() as local:
-        client, stream = await open_stream(local)
-        await publish(local, [0])
-        for _ in range(10):
-            await (await anext(stream)).refuse()
+        client, stream = await open_stream(local, kind, manual_ack=True)
+        await publish(local, [0, 20])
+        for attempt in range(10):  # the last backoff is 25.6 s
+            for one in (await anext(stream), await anext(stream)):
+                await one.refuse(DELAY_S if attempt == 9 and numbers([one]) == [0] else 0)
+        await asyncio.sleep(1)
         await client.close()
-        _, stream = await open_stream(local)
-        assert not await drain(stream, 25)  # of 25.6 s
-        assert numbers(await drain(stream, 1)) == [0]
+        _, stream = await open_stream(local, kind)
+        assert numbers(await drain(stream, 5)) == [20]
+        assert not await drain(stream, DELAY_S)
+        assert numbers(await drain(stream, 25)) == [0]
 
 
 @pytest.mark.parametrize("kind", ["group", "session"])
