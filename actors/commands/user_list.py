@@ -44,6 +44,10 @@ def show_users(config: Config, *, as_json: bool) -> None:
         ALL_GUESTS if name == GUESTS else name: one for name, one in users_of(config, with_missing=True).users.items()
     }
     usage = run(lambda _: _measured(config))
+    if as_json:  # scripts take a name in this list for a user who exists, or who still holds something
+        users = {
+            name: one for name, one in users.items() if not kept_until(one) or is_banned(one) or name in (usage or ())
+        }
     rows: list[tuple[str, ...]] = [("NAME", "ROLE", "LOGS IN BY", *(() if usage is None else USAGE_COLUMNS))]
     documents: list[dict[str, object]] = []
     for name in dict.fromkeys([*users, *(usage or ())]):

@@ -2,7 +2,7 @@
 
 The coordinator watches `tokens.keys` and `hook.ca` in the users that are in force, and on its own machine the server
 certificates and `web.ca`. A lockout at a client port is reported by the connection point that serves the port
-(`actors/listener/certificate_files.py`).
+(`actors/listener/certificate_files.py`). A file of a server that does not run locks nobody out, and is only a warning.
 """
 
 from __future__ import annotations
@@ -85,8 +85,10 @@ class _Sections(msgspec.Struct):
 class LoginFiles:
     """`refresh` runs on the thread of a `FileWatch`, because a mount can hang. The other methods read no file."""
 
-    def __init__(self, config: Callable[[], Config], users: Callable[[], Users | None]) -> None:
-        self._config, self._users = config, users
+    def __init__(
+        self, config: Callable[[], Config], users: Callable[[], Users | None], runs_ngsi: Callable[[], bool]
+    ) -> None:
+        self._config, self._users, self._runs_ngsi = config, users, runs_ngsi
         self._of_users: tuple[Users | None, list[LoginFile]] = None, []
         self._on_disk: dict[str, tuple[object, LoginFile]] = {}  # by setting, with the stamp at which it was read
         self._files: list[LoginFile] = []
@@ -116,12 +118,24 @@ class LoginFiles:
         return former if is_worse or not file.certificates else (stamp, file)
 
     def faults(self) -> list[Fault]:
-        causes = ((one, one.lockout(time.time())) for one in self._files if one.effect)
+        causes = ((one, one.lockout(time.time())) for one in self._files if one.effect and self._is_in_use(one))
         return [_finding(one, f"{cause}, so {one.effect}") for one, cause in causes if cause]
 
     def warnings(self) -> list[Fault]:
         now_s = time.time()
-        return [_finding(one, text) for one in self._files if not one.lockout(now_s) and (text := one.notice(now_s))]
+
+        def warning(file: LoginFile) -> str:
+            if cause := file.lockout(now_s):
+                return "" if self._is_in_use(file) else cause
+            return file.notice(now_s)
+
+        return [_finding(one, text) for one in self._files if (text := warning(one))]
+
+    def _is_in_use(self, file: LoginFile) -> bool:
+        if file.setting == "web.ca":
+            config = self._config()
+            return config.web.enabled or any(sink.enabled for sink in config.sinks.values()) or self._runs_ngsi()
+        return file.setting != "ngsi.tls" or self._runs_ngsi()
 
     def gauges(self) -> dict[str, int]:
         """Return the time until the next expiry, in microseconds. The client ports have metrics of their own."""

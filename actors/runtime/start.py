@@ -188,7 +188,7 @@ async def start_coordinator(
     shell = Shell(Identity(COORDINATOR, 0, incarnation), secret, failed=failed, measures=measures, turn_ns=None)
     shell.directory = None if config is None else config.directory
     shell.persists_to_disk = config is not None and config.store.url is None
-    logins = LoginFiles(lambda: machine.reloads.config, machine.users)
+    logins = LoginFiles(lambda: machine.reloads.config, machine.users, machine.runs_ngsi)
     if config is not None:
         machine.health.host_faults = lambda: storage_faults(config.directory) + logins.faults()
         machine.health.host_warnings, machine.health.host_gauges = logins.warnings, logins.gauges

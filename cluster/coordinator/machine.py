@@ -30,6 +30,7 @@ from typing import Any
 import msgspec
 
 from cluster.config import Config
+from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.coordinator.arrivals import ProcessArrivals
 from cluster.coordinator.attributes import AttributeQueries
 from cluster.coordinator.balancing import Balancing
@@ -555,6 +556,10 @@ class Coordinator:
     def users(self) -> Users | None:
         """Return the latest user list, or None until a starting cluster has received it."""
         return self._shared.stored.users
+
+    def runs_ngsi(self) -> bool:
+        """Return whether an NGSI server is logged in."""
+        return SERVER_CLIENT_ID in self._shared.sessions
 
     def faults(self) -> list[Fault]:
         """Return the health verdict, which is also the key `health` of the status."""

@@ -53,6 +53,9 @@ class SessionRegistry:
     def __len__(self) -> int:
         return len(self._logins)
 
+    def __contains__(self, client_id: str) -> bool:
+        return client_id in self._logins
+
     def find(self, client_id: str) -> int | None:
         """Return the number of the client logged in with this id, or None."""
         return next(reversed(self._logins.get(client_id, {})), None)

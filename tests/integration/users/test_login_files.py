@@ -6,6 +6,7 @@ import time
 import pytest
 
 from actors.listener.certificate_files import CertificateFiles
+from actors.ngsi.server import serving
 from actors.runtime import file_watch
 from actors.runtime.login_files import LoginFiles
 from cluster.config import Config, TlsFiles, config_from
@@ -31,9 +32,9 @@ def after(monkeypatch):
     return lambda hours: monkeypatch.setattr(time, "time", lambda: start_s + hours * HOUR_S)
 
 
-def watch(settings=None, **sections):
+def watch(settings=None, runs_ngsi=True, **sections):
     config, users = config_from(settings or {}, guarded=False), Users(1, encode(UsersDocument(**sections)))
-    return LoginFiles(lambda: config, lambda: users)
+    return LoginFiles(lambda: config, lambda: users, lambda: runs_ngsi)
 
 
 def findings(files):
@@ -65,6 +66,16 @@ def test_an_expiry_is_announced_once_and_then_a_fault(tmp_path, after, caplog, s
         after(hours)
         assert findings(files) == ([], [setting])
         assert cause in files.faults()[0].text
+
+
+def test_the_files_of_servers_that_do_not_run_are_only_warnings(tmp_path, after):
+    authority = Authority(tmp_path)
+    tls = tls_of(authority.certificate("localhost"))
+    settings = {"web": {"enabled": False, "ca": str(authority.file)} | tls, "ngsi": tls, "client_port": tls}
+    sinks = {"sinks": {"alarms": {"filter": "exists no2", "webhook": {"url": HOOK}}}}
+    after(25)
+    assert findings(watch(settings, runs_ngsi=False)) == (["ngsi.tls", "web.ca"], [])
+    assert findings(watch(settings | sinks, runs_ngsi=False)) == (["ngsi.tls"], ["web.ca"])
 
 
 def test_a_client_port_is_announced_here_and_reports_its_own_lockout(tmp_path, after):
@@ -129,3 +140,20 @@ async def test_token_keys_without_a_good_copy_are_unhealthy_until_they_are_repai
     async with edge_broker(tmp_path) as edge:
         assert await health_with("", 1) == ["tokens.keys has no usable content, so nobody can log in with a token"]
         await health_with(keys(public("ES", "ES256")), 0)
+
+
+@conversation
+async def test_an_expired_certificate_of_ngsi_is_unhealthy_only_while_the_server_runs(tmp_path, monkeypatch):
+    async def is_reported_in(key):
+        async with deadline():
+            while "ngsi.tls" not in str((status := await edge.admin.status())[key]):
+                await asyncio.sleep(0.02)
+        assert bool(status["health"]) == (key == "health")
+
+    monkeypatch.setattr(file_watch, "POLL_S", 0.01)
+    ngsi = {"port": 0} | tls_of(Authority(tmp_path).certificate("localhost", expired=True))
+    async with edge_broker(tmp_path, ngsi=ngsi) as edge:
+        await is_reported_in("warnings")
+        async with serving(edge.config):
+            await is_reported_in("health")
+        await is_reported_in("warnings")

@@ -121,8 +121,10 @@ async def test_the_list_and_the_status_show_until_when_the_data_are_kept(tmp_pat
         table = (await command(path, "list")).stdout
         assert re.search(rf"bolt +nothing \(missing; data kept until {until}\)", table)
         assert "ATTRIBUTES" not in table
-    row = json.loads((await command(path, "list", "--json")).stdout)[-1]
-    assert row == {"name": "bolt", "role": "", "disabled": True, "logins": [], "listeners": [], "kept_until": until}
+        rows = {one["name"]: one for one in json.loads((await command(path, "list", "--json")).stdout)}
+        assert rows["bolt"].items() >= {"role": "", "disabled": True, "logins": [], "kept_until": until}.items()
+    assert "bolt" in (await command(path, "list")).stdout
+    assert "bolt" not in (await command(path, "list", "--json")).stdout  # as in 0.25, without its usage
 
 
 def test_with_a_store_only_user_remove_deletes_at_once(tmp_path, store_url):
