@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import product, zip_longest
 from typing import Any, Final, NamedTuple
 
@@ -22,7 +22,9 @@ UNUSABLE: Final = "an unusable position: "
 ABSENT: Final = object()
 
 _COORDINATE_NAME = re.compile(r"lat(?:itude?)?|lon(?:gitude?|g)?|lng", re.IGNORECASE)
-_LATITUDE_NAME = re.compile(r"(?i:latitude|latl(?:ng|on)|(?:^|[._])lat$)|[a-z]Lat$")
+_LATITUDE_NAME = re.compile(r"latitude|latl(?:ng|on)", re.IGNORECASE)
+_SHORT_LATITUDE = re.compile(r"(?i:(?:^|[._])lat$)|[a-z]Lat$")  # without a longitude beside it, this may be a latency
+_SHORT_LONGITUDE = re.compile(r"(?:long?|lng)$", re.IGNORECASE)
 _NODES_SEARCHED: Final = 64  # the maximum number of objects and lists in which `unread_position` looks
 _SCALED_MIN: Final = 1000  # a smaller number that is out of range is a marker such as 181 or -200
 _FRACTIONAL: Final = math.inf  # stands for a scaled coordinate that is not whole, and is out of every range
@@ -139,7 +141,13 @@ def unread_position(content: Any) -> tuple[str, str] | None:
             if type(value) in (dict, list):
                 if len(nodes) < _NODES_SEARCHED:
                     nodes.append((f"{prefix}{key}.", value))
-            elif value == "Latitude" or (type(key) is str and _LATITUDE_NAME.search(key)):
+            elif value == "Latitude" or (type(key) is str and _is_latitude(key, node)):
                 path = f"{prefix}{key}"[:100]
                 return path, f"{UNUSABLE}the payload rule does not read {path!a}; name `lat` and `lon` in `attributes`"
     return None
+
+
+def _is_latitude(name: str, siblings: Iterable[Any]) -> bool:
+    if _SHORT_LATITUDE.search(name):
+        return any(_SHORT_LONGITUDE.search(str(one)) for one in siblings)
+    return bool(_LATITUDE_NAME.search(name))

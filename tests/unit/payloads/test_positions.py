@@ -60,6 +60,7 @@ def placed(payload, rule):
         (uplink({"latitudeDeg": 60.17, "longitudeDeg": 24.94}, **{"frm-payload": FIX}), TTS),
         (uplink({"gps": FIX}), TTS | paths("gps.latitude", "gps.longitude")),
         (uplink({"latency": 3, "flat": 1}, user=FIX), TTS),
+        (uplink({"ping_lat": 3, "modem": {"avgLat": 20}}, user=FIX), TTS),
         ({"position": FIX}, paths("latitude", "longitude", root="position")),
     ],
 )
@@ -87,6 +88,7 @@ def test_a_position_is_read(payload, rule, split):
         (uplink({"latitude": None, "longitude": None}), TTS, "is null"),
         (uplink({"Latitude": 60.17, "Longitud": 24.94}), TTS, "lacks the longitude"),
         (uplink({"gps": FIX}), TTS, "does not read 'gps.latitude'"),
+        (uplink({"gnss_lat": 60.17, "gnss_lng": 24.94}), TTS, "does not read 'gnss_lat'"),
         (uplink({"messages": [[{"type": "Latitude", "measurementValue": 60.17}]]}), TTS, "does not read 'messages.0.0"),
         ({"object": {"cached": {"latitudeDeg": 60.17}}}, CHIRPSTACK, "does not read 'cached.latitudeDeg'"),
         ({"position": FIX}, {"root": "position"}, "does not read 'latitude'"),

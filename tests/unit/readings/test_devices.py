@@ -130,9 +130,10 @@ def test_a_wrongly_named_column_is_refused(load, lon, complaint):
         load("station,X,Y\na,1,2\n", f"{{file: s.csv, latitude: Y, longitude: {lon}}}")
 
 
-def test_a_row_at_zero_has_no_position(load, caplog):
-    assert load("station,lat,lon\nvan,0,0\n").attributes("air/van", b'{"lat":1,"lon":2}')["lat"] == 1
-    assert "0, 0 is no position, and is ignored for van" in caplog.text
+def test_a_row_at_zero_still_hides_the_position_of_a_message(load, caplog):
+    reader = load("station,lat,lon\nvan,0,0\nbus,,\n")
+    assert [reader.attributes(f"air/{one}", b'{"lat":1,"lon":2}')["lat"] for one in ("van", "bus")] == [0, 1]
+    assert "0, 0 is no position, and replaces that of the messages of van;" in caplog.text
 
 
 def test_the_summary_shows_the_extent_so_that_swapped_columns_are_noticed():
