@@ -34,6 +34,7 @@ from cluster.config.changes import (
     default_keys,
     differing,
     fingerprints,
+    for_any_release,
     is_certificate,
     is_live,
     values_by_key,
@@ -107,7 +108,7 @@ def check_files(config: Config) -> None:
 
 def describe_file(path: str | None) -> ConfigFile:
     """Return what a launcher records about its configuration file. Raises ConfigError."""
-    return ConfigFile(path and str(Path(path).absolute()), _file_fingerprints(load_config(path), path))
+    return ConfigFile(path and str(Path(path).absolute()), for_any_release(_file_fingerprints(load_config(path), path)))
 
 
 def _file_fingerprints(config: Config, path: str | None) -> dict[str, str]:

@@ -38,6 +38,10 @@ POLICY = "the scaling policy"
 """The key under which the whole policy is stored among the changes. It is no part of `Config`."""
 _WEB_SOCKET = ("web.enabled", "web.host", "web.port")
 _CERTIFICATE = re.compile(r"(client_port|mqtt\.listeners\[\d+\])\.tls\.\w+")
+_UNWRITTEN_BEFORE_0_25 = re.compile(
+    r"pipeline|device_key|hide_empty|client_limits\.worst_case_steps|durable\.await_readers|mqtt\.persistent_policy"
+    r"|transitions\.wave_floor_bytes|folding\.divide_keys|(processes|rebalancing)\.\w+"
+)
 _FORMER_DEFAULTS = {
     "client_limits": {"connections": 50_000},
     "durable": {"sessions": 1000, "queue_messages": 10_000, "queue_bytes": 16 << 20, "total_bytes": 512 << 20},
@@ -76,6 +80,17 @@ def fingerprints(document: Mapping[str, Any]) -> dict[str, str]:
     return {
         key: hashlib.sha256(msgspec.json.encode(value, order="sorted")).hexdigest()[:16]
         for key, value in values_by_key(document).items()
+    }
+
+
+def for_any_release(own: Fingerprints) -> dict[str, str]:
+    """Return a cluster's fingerprints as it shows them to commands.
+
+    Those of releases before 0.25 would take certain keys with their defaults for changes. Later ones do not miss them.
+    """
+    defaults = fingerprints(msgspec.to_builtins(Config()))
+    return {
+        key: one for key, one in own.items() if one != defaults.get(key) or not _UNWRITTEN_BEFORE_0_25.fullmatch(key)
     }
 
 

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 import msgspec
 
 from cluster.config import Config, config_from
-from cluster.config.changes import POLICY, changed_document, fingerprints, is_live, with_changes
+from cluster.config.changes import POLICY, changed_document, fingerprints, for_any_release, is_live, with_changes
 from cluster.config.portable import portable
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.roster import Roster
@@ -62,7 +62,7 @@ class Reloads:
         if request.changes is not None:
             self._apply(request.changes)
         version = 0 if shared.stored.reload is None else shared.stored.reload.version
-        self._fingerprints = self._fingerprints or fingerprints(portable(self.config))
+        self._fingerprints = self._fingerprints or for_any_release(fingerprints(portable(self.config)))
         waiting = [
             str(peer)
             for peer, record in sorted(shared.records.items())

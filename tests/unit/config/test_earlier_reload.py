@@ -1,11 +1,11 @@
-"""`kittiwake reload` for a cluster that an earlier release still runs."""
+"""`kittiwake reload` when the command and the cluster are of different releases."""
 
 from __future__ import annotations
 
 import msgspec
 import pytest
 
-from actors.lifecycle.reloading import _plan
+from actors.lifecycle.reloading import _plan, describe_file
 from actors.startup.run_files import ConfigFile, RunFile
 from cluster.config import load_config
 from cluster.config.changes import fingerprints
@@ -66,3 +66,14 @@ def test_a_key_that_the_cluster_lacks_is_a_change_only_if_the_file_sets_it(tmp_p
 def test_a_new_listener_with_only_defaults_is_a_change(tmp_path, monkeypatch):
     monkeypatch.setattr("actors.lifecycle.reloading.reloaded_sinks", lambda _: None)
     assert "mqtt.listeners[0].port" in changes_for(tmp_path, "mqtt: {listeners: [{}]}", {})
+
+
+@pytest.mark.parametrize("before", ["{}", "hide_empty: true"])
+@pytest.mark.parametrize("after", ["{}", "hide_empty: true"])
+def test_a_setting_whose_default_is_not_shown_is_a_change_when_it_gets_a_value_and_when_it_loses_it(
+    tmp_path, monkeypatch, before, after
+):
+    monkeypatch.setattr("actors.lifecycle.reloading.reloaded_sinks", lambda _: None)
+    (path := tmp_path / "c.yaml").write_text(before)
+    changes = changes_for(tmp_path, after, describe_file(str(path)).fingerprints)
+    assert changes == ["hide_empty"] * (before != after)
