@@ -22,6 +22,7 @@ KNOWN = {
     "gate-holds-everything": (0, "liveness", "full-disk,unsubscribe"),
     "will-deleted-early": (5, "liveness", "aim,fleet,moves,aim-moves"),
     "older-values-follow": (1, "older", "aim,retained,sdk-publisher,clean-session"),
+    "fetcher-overtakes": (19, "older", "resubscribe,retained,sdk-publisher,mqtt-session,clean-session"),
     "qos0-redelivered": (1, "duplicate", "crash,qos0,devices,mqtt-session"),
     "queue-out-of-order": (0, "hole|order", "away"),
     "no-redelivered-flag": (0, "duplicate", "away,sdk-session"),

@@ -1,7 +1,8 @@
 """Delivers the retained messages to new subscriptions that request them.
 
 The session's outbox is paused until all of them are written, so that they precede live notifications. For a durable
-session they go into its queue, which preserves that order even while the client is offline.
+session they go into its queue, which preserves that order even while the client is offline. What was queued before an
+MQTT SUBSCRIBE or a change of context goes first, because it may have older values of the same keys.
 
 An `Initial` (`retained/initial.py`) is one subscription's progress. The methods' `number` is the session's number, and
 `initial.number` the subscription's.
@@ -15,6 +16,7 @@ from itertools import chain, islice, takewhile
 
 from cluster.config import Config
 from cluster.connection_point.clients.sweep import Sweep
+from cluster.connection_point.delivery.held_back import HeldBack
 from cluster.connection_point.delivery.split_messages import is_mqtt_subscriber
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import Journal, SaveWatermarks
@@ -31,6 +33,7 @@ from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.helpers.empty import NO_DICT
 from cluster.messages import Log, RetainedPublication
+from cluster.mqtt.subscribing import FETCHER_BIT
 from cluster.wire.frames import NotifyValid
 from cluster.wire.sequences import Key, Watermarks
 
@@ -86,7 +89,7 @@ class InitialDelivery:
 
     def give(self, number: int, session: Session) -> None:
         """Write retained messages to the client while it has credit, and request further pages."""
-        searches, flight = self._retained.searches, session.outbox.flight
+        searches, flight, held_back = self._retained.searches, session.outbox.flight, HeldBack(session)
         # Each step runs for several subscriptions before the next one. That is much faster than all steps for one
         # subscription after another, because a short loop stays in the processor's caches.
         for initials in _being_served(session):
@@ -97,6 +100,7 @@ class InitialDelivery:
             frames: list[NotifyValid] = []
             for initial in initials:
                 while not initial.needs_page and (credit := flight.credit):
+                    self._sift(session, initial, held_back)
                     if self._frame_some(session, initial, credit, frames):
                         searches.forget(number, initial)
                         del session.subscriptions.serving[initial.number]
@@ -129,14 +133,15 @@ class InitialDelivery:
 
     def queue(self, number: int, session: Session, durable: DurableSession) -> None:
         """Add retained messages to a durable session's queue while it has capacity, and request further pages."""
+        held_back = HeldBack(session)
         for initial in chain.from_iterable(_being_served(session)):
-            is_served = self._queue_some(session, durable, initial)
+            is_served = self._queue_some(session, durable, initial, held_back)
             while (
                 not is_served
                 and durable.reservations.has_space(initial.number)
                 and self._retained.searches.ask_more(number, initial)
             ):
-                is_served = self._queue_some(session, durable, initial)
+                is_served = self._queue_some(session, durable, initial, held_back)
             if is_served:
                 self._retained.searches.forget(number, initial)
                 durable.reservations.close(initial.number)
@@ -145,9 +150,10 @@ class InitialDelivery:
                 if not initial.prune(self._last_live(session)):
                     _end(session, initial.number)
 
-    def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
+    def _queue_some(self, session: Session, durable: DurableSession, initial: Initial, held_back: HeldBack) -> bool:
         """Queue the buffered retained messages; return whether the subscription now has all of them."""
         while not initial.is_exhausted and durable.reservations.has_space(initial.number):
+            self._sift(session, initial, held_back)
             batch, skipped = self._take(session, initial, PAGE_MESSAGES)
             if not batch and not skipped:
                 break
@@ -176,6 +182,10 @@ class InitialDelivery:
                 del fetchers[number]
                 self._out.write(session, frame_of(number, [], last=True))
             subscriptions.fetchers = fetchers or NO_DICT
+
+    def _sift(self, session: Session, initial: Initial, held_back: HeldBack) -> None:
+        if initial.number & FETCHER_BIT and is_mqtt_subscriber(self._table, session):
+            initial.sift(partial(held_back.includes, initial.number))
 
     def _take(
         self, session: Session, initial: Initial, most: int

@@ -138,16 +138,11 @@ class NotificationWriter:
             assert session.connection is not None, f"{session.client_id} is not connected"
             can_send = self._table.connections[session.connection].full_ms is None and session.greeting is None
             if subscriptions.serving and can_send:  # retained messages precede the live ones
+                if chunks := session.outbox.take(subscriptions.ahead_upto):  # while any remain, no credit is left
+                    self._send(session, chunks)
                 self._initial_delivery.give(number, session)
-            if can_send and not subscriptions.serving:
-                chunks = session.outbox.take()
-                if chunks:
-                    self._drop_reports.send(session)
-                    self._recent.sent(session.key, session.outbox.flight.sent - sum(map(len, chunks)), chunks)
-                for chunk in chunks:
-                    self._counters["notifications"] += len(chunk)
-                    self._counters["mqtt_messages"] += len(chunk) * session.publications.is_mqtt
-                    self._out.write(session, chunk.frame())
+            if can_send and not subscriptions.serving and (chunks := session.outbox.take()):
+                self._send(session, chunks)
             if session.lag is not None or session.outbox.queued:
                 self._prompt.observe(session)
             self._apply_overflow(number, session)
@@ -156,6 +151,15 @@ class NotificationWriter:
                 continue
             if session.holds:
                 self._tokens.release(session)
+
+    def _send(self, session: Session, chunks: list[Chunk]) -> None:
+        self._drop_reports.send(session)
+        self._recent.sent(session.key, session.outbox.flight.sent - sum(map(len, chunks)), chunks)
+        for chunk in chunks:
+            count = len(chunk)
+            self._counters["notifications"] += count
+            self._counters["mqtt_messages"] += count * session.publications.is_mqtt
+            self._out.write(session, chunk.frame())
 
     def _apply_overflow(self, number: int, session: Session) -> None:
         """Apply the overflow policies to unsent notifications, count the drops, and send or schedule a report."""

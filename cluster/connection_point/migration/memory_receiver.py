@@ -119,6 +119,6 @@ class MemoryReceiver:
         held = subscriptions.held.get(number)
         if held is not None and held.normal_form is not None:
             subscription.awaits_retained = True
-            initial = subscriptions.serving[number] = subscriptions.initials[number] = Initial(number, held.normal_form)
+            subscriptions.serve(initial := Initial(number, held.normal_form))
             if not self._membership.recovering and held.change not in self._changes.in_flight:
                 self._retained.searches.ask(subscription.session.key & SESSION_MASK, initial)

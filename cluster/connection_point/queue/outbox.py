@@ -479,9 +479,13 @@ class MemoryQueue(SessionQueue):
     def consume(self, upto: int) -> bool:
         return self.flight.consume(upto)
 
-    def take(self) -> list[Chunk]:
-        """Dequeue as many notifications as the credit allows, one chunk per frame, and count them as sent."""
-        if fast_paths.ENABLED and self._fresh and not self._queue and self._sieve is None and self._fits_one_frame():
+    def take(self, upto: int | None = None) -> list[Chunk]:
+        """Dequeue as many notifications as the credit allows, one chunk per frame, and count them as sent.
+
+        With `upto`, those behind that position stay queued.
+        """
+        is_plain = upto is None and self._sieve is None
+        if fast_paths.ENABLED and self._fresh and not self._queue and is_plain and self._fits_one_frame():
             # Fast path for a client that keeps up: one frame is cheaper for both sides than one per push.
             chunk = joined([entry.chunk for entry in self._fresh])
             self.flight.add(self._fresh_messages, self._fresh_bytes)
@@ -498,6 +502,8 @@ class MemoryQueue(SessionQueue):
             # Entries in `_queue` are older than those in `_fresh`. A fresh entry that is sent here never meets an
             # overflow policy.
             entry = next(iter(self._queue.values())) if self._queue else self._fresh[0]
+            if upto is not None and entry.position > upto:
+                break
             if self._sieve is not None and not self._sift(entry, self._sieve):
                 continue
             chunk = entry.chunk

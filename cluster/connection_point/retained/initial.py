@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
+from itertools import filterfalse
 from types import MappingProxyType
 
 import msgspec
@@ -56,6 +57,7 @@ class PartialAnswer(msgspec.Struct):
     """The id of the pending request, if any."""
     waited_ms: int = 0
     """How long the pages so far have waited for publications in flight."""
+    is_sifted: bool = False  # whether `Initial.sift` has seen the buffered page
 
 
 class Initial:
@@ -118,6 +120,13 @@ class Initial:
         part.buffer.extend(page)
         part.after = upto
         part.ended = ended
+        part.is_sifted = False
+
+    def sift(self, is_unwanted: Callable[[RetainedPublication], bool]) -> None:
+        """Remove results from the pages that have arrived since the last call."""
+        for part in self.parts.values():
+            if not part.is_sifted:
+                part.buffer, part.is_sifted = deque(filterfalse(is_unwanted, part.buffer)), True
 
     @property
     def is_exhausted(self) -> bool:

@@ -273,6 +273,8 @@ class ClientSubscriptions:
     shared_any: bool = False  # whether the session has ever had a shared subscription
     serving: dict[int, Initial] = field(default_factory=dict)
     """The new subscriptions still receiving retained messages. Live notifications wait until none remain."""
+    ahead_upto: int = 0
+    """The last position of the outbox that does not wait for `serving`."""
     initials: dict[int, Initial] = field(default_factory=dict)
     """The progress of sending retained messages to each new subscription.
 
@@ -292,6 +294,12 @@ class ClientSubscriptions:
     """The subscriptions with `since` or `warm`, including those that are closing."""
     unanswered: int = 0
     """The number of a durable session's subscription changes that the matchers have not confirmed."""
+
+    def serve(self, initial: Initial, *, behind: int = 0) -> None:
+        """Have a session without a disk fetch retained messages, which follow the outbox's position `behind`."""
+        if not self.serving:  # otherwise the outbox may have live matches that must follow other retained messages
+            self.ahead_upto = behind
+        self.serving[initial.number] = self.initials[initial.number] = initial
 
     def remember_retained(self, in_flight: list[Match]) -> None:
         if in_flight:

@@ -115,8 +115,8 @@ class SubscriptionIntake:
                 subscriptions.fetchers = subscriptions.fetchers or {}
                 subscriptions.fetchers[frame.number] = session.durable.queue.next - 1
         elif wants_retained:
-            initial = Initial(frame.number, normal_form)
-            subscriptions.serving[frame.number] = subscriptions.initials[frame.number] = initial
+            behind = session.outbox.last if self._table.is_mqtt(session) else 0  # MQTT has one stream for all filters
+            subscriptions.serve(Initial(frame.number, normal_form), behind=behind)
         self._send_change(session, frame.request, frame.number, normal_form)
         if contextual is not None:
             # Pass `asks_for_retained`, which stays true even if migrated rule state supplied the retained messages.

@@ -16,6 +16,8 @@ the fleet's past, and must get each accepted message once and in its connection'
 
 With `fleet-role`, the fleet sends nested payloads, and with `users` its role restricts its topics.
 
+With `resubscribe` and `retained`, MQTT subscribers repeat their SUBSCRIBE while retained messages are published.
+
 The feature `skew` sets the exit points' clocks wrong by up to three hours, and steps them forward and back. If
 `roaming` is the only workload and there are no users, the connection points' clocks are wrong too.
 
@@ -61,6 +63,7 @@ SEPARATE |= {"placement": 0.08}
 SEPARATE |= {"paced": 0.7, "bursts": 0.5}
 SEPARATE |= {"small-quota": 0.6}
 SEPARATE |= {"fleet-role": 0.6}
+SEPARATE |= {"resubscribe": 0.5}
 """These are drawn from a random stream of their own, so a run without them does not depend on them.
 
 Add a feature at the end, where it changes no seed's other features.

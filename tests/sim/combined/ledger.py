@@ -6,7 +6,7 @@ Safety, checked at each delivery:
   a change of the users is pending, either role counts, but a subscriber's old role only briefly.
 * A subscription has no hole: with a message, it has every earlier one of that publisher that was acknowledged.
 * Each publisher's messages keep their order, and nothing arrives twice unless the protocol allows it.
-* An older retained value never follows a newer one.
+* An older retained value never follows a newer one, unless it was too late for the search of a repeated SUBSCRIBE.
 
 Liveness, after the faults: every accepted reading reaches each durable subscription that could get it all along.
 """
@@ -23,6 +23,8 @@ from tests.sim.combined.messages import ROOT, number_in
 
 RETAINED_WAIT_S = 0.8
 """A retained message waits for the disk for 1 s, by a clock that may be one tick behind."""
+SEARCH_WAIT_S = 2.8
+"""A search for retained messages waits for live ones for 3 s, by the same clock."""
 
 
 @dataclass(frozen=True)
@@ -66,6 +68,11 @@ class Ledger:
         has_waited = self.seen[message] - message.sent >= RETAINED_WAIT_S or any(self.run.network.full.values())
         return not has_waited or "strict-retained" in self.run.features
 
+    def was_late(self, message):
+        """Return whether a crash or a stall has delayed a message for longer than a search waits."""
+        delay_s = min(message.answered, self.run.now) - message.sent
+        return delay_s >= SEARCH_WAIT_S or self.run.faults.has_interrupted(message)
+
     def successors(self, message):
         """Return the retained messages that replace this one."""
         # The manual lets a device's retransmission replace a newer value, and a new role may have other keys.
@@ -81,16 +88,18 @@ class Account:
     asked, since: when the subscription was requested and confirmed.
     only_part: the filter matches this reading of each split message, and nothing else.
     is_lossless: no connection has ended, which may lose messages with QoS 0.
+    has_repeated: the client has repeated its SUBSCRIBE, and so gets retained messages again.
     """
 
     def __init__(self, ledger, name, login, *, only_part=None, is_group=False, wants_retained=False):
         self._ledger, self._run, self.name, self._login = ledger, ledger.run, name, login
         self.only_part, self.is_group, self.wants_retained = only_part, is_group, wants_retained
-        self.is_lossless = True
+        self.is_lossless, self.has_repeated = True, False
         self.reset()
 
     def reset(self):
         self.asked, self.since, self.got, self.initial, self._last = self._run.now, inf, Counter(), [], {}
+        self._live = set()
 
     def confirm(self):
         self._run.note(f"{self.name} is subscribed")
@@ -114,11 +123,15 @@ class Account:
 
         is_new = not any(self.got[message, part] for part in parts)
         self.got.update((message, part) for part in parts)
+        is_new_live = self._live.isdisjoint((message, part) for part in parts)
         if delivery.is_initial:
             require(message.retain, f"retained: {text}, which was not retained")
             self.initial.append(message)
+        else:
+            self._live.update((message, part) for part in parts)
         if message.sent > self.since:  # an earlier one may belong to the subscription before this one
-            require(is_new or not once or message.may_repeat, f"duplicate: {text} twice {once}")
+            is_asked_for = self.has_repeated and (delivery.is_initial or is_new_live)
+            require(is_new or is_asked_for or not once or message.may_repeat, f"duplicate: {text} twice {once}")
         if is_new and not self.is_group:
             self._check_order(message, delivery.is_initial, text)
         return message, parts
@@ -126,7 +139,11 @@ class Account:
     def _check_order(self, message, is_initial, text):
         ledger = self._ledger
         for newer in ledger.successors(message):
-            require((newer, 0) not in self.got, f"older: {text} after the newer value #{newer.number}")
+            may_follow = self.has_repeated and not is_initial and ledger.was_late(message)
+            require(
+                (newer, 0) not in (self._live if may_follow else self.got),
+                f"older: {text} after the newer value #{newer.number}",
+            )
             if is_initial and newer.outcome != "not retained":
                 known = newer.answered if newer.outcome == "accepted" else inf
                 known = ledger.seen[newer] if ledger.was_seen_stored(newer) else known

@@ -22,6 +22,7 @@ from tests.sim.combined.ledger import Account, Delivery
 from tests.sim.combined.messages import number_in
 
 MAX_DELIVER = 3
+REPEAT_ID = 2
 FILTER = "topic starts_with 'dev/'"
 COPY = "where/exists topic/"
 """A subscription with this prefix gets its own copy of each message."""
@@ -98,6 +99,21 @@ class Subscriber(MqttClient, Session):
                 await self._change(connection, self._next_change())
             self._lose()
 
+    async def repeat(self):
+        """Keep repeating the SUBSCRIBE, each time just after a retained message has been published."""
+        run, messages, seen = self.run, self._ledger.messages, 0
+        while run.is_active:
+            await asyncio.sleep(0.004)
+            is_due, seen = any(one.key for one in messages[seen:]), len(messages)
+            if is_due and self.is_ready and not self.connections[-1].is_over and run.rng.random() < 0.5:
+                run.note(f"{self.name} repeats its SUBSCRIBE")
+                for account in self.accounts.values():
+                    account.has_repeated = True
+                self.connections[-1].send(packets.SubscribePacket(REPEAT_ID, self._requests()))
+
+    def _requests(self):
+        return tuple(packets.TopicRequest(topics, self._qos) for topics in self.accounts)
+
     def _lose(self):
         for account in self.accounts.values():
             account.is_lossless = False
@@ -124,8 +140,8 @@ class Subscriber(MqttClient, Session):
                 account.reset()
         # Like most real clients, it may also repeat a subscription that it has.
         if is_new or ("retained" not in self.run.features and self.run.rng.random() < 0.3):
-            requests = tuple(packets.TopicRequest(topics, self._qos) for topics in self.accounts)
-            if not await self._request(connection, packets.SubscribePacket(1, requests)):
+            await self._request(connection, packets.SubscribePacket(1, self._requests()))
+            if connection.is_over:
                 return False
         for account in () if self.account.is_group else self.accounts.values():
             account.confirm()
@@ -147,7 +163,7 @@ class Subscriber(MqttClient, Session):
     def receive(self, connection, packet):
         if isinstance(packet, packets.SubackPacket | packets.UnsubackPacket):
             require(max(packet.reasons, default=0) < 0x80, f"liveness: {self.name} gets {packet}")
-            self._is_asking = False
+            self._is_asking &= packet.packet_id == REPEAT_ID
         elif isinstance(packet, packets.PubrelPacket):
             self._unreleased.pop(packet.packet_id, None)
             connection.send(packets.PubcompPacket(packet.packet_id))

@@ -120,6 +120,9 @@ class Traffic:
             self.run.spawn(one.act())
         await self._ready(*self._subscribers)
         self._group.confirm()
+        for one in self._sessions if {"resubscribe", "retained"} <= self.run.features else ():
+            if isinstance(one, Subscriber):
+                self.run.spawn(one.repeat())
         self._publishing = {one.name: self.run.spawn(one.act()) for one in (*self._devices, *self._programs)}
 
     # Faults -------------------------------------------------------------------------------------------------------

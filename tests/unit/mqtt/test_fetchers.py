@@ -1,4 +1,4 @@
-"""A persistent session that subscribes again gets its retained messages from a fetcher, which is then closed."""
+"""A client that subscribes again gets its retained messages from a fetcher, which is then closed."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import pytest
 
 from cluster.connection_point.delivery.initial_delivery import InitialDelivery
 from cluster.messages import ClientClosed, ClientConnected
+from cluster.mqtt import login
 from cluster.mqtt.packets import (
     ConnectPacket,
     Properties,
@@ -17,12 +18,14 @@ from cluster.mqtt.packets import (
 from tests.support.mqtt.many_devices import Fleet
 
 SENSOR, PHONE = 1, 9
+both_sessions = pytest.mark.parametrize("expiry_s", [0, 3600], ids=["clean", "persistent"])
 
 
 class Phone:
-    """The client of a persistent session, beside a sensor that has retained the topics a/0, a/1 and so on."""
+    """A client with a Receive Maximum of 2, beside a sensor that has retained the topics a/0, a/1 and so on."""
 
-    def __init__(self, retained, qos=1):
+    def __init__(self, retained, qos=1, expiry_s=3600):
+        self.expiry_s = expiry_s
         self.fleet, self.qos, self.number, self.seen = Fleet(1), qos, PHONE, 0
         for number in range(retained):
             self.publish(f"a/{number}", retain=True)
@@ -36,15 +39,18 @@ class Phone:
         self.fleet.wait(100)
 
     def publish(self, topic, retain=False):
-        self.fleet.send({SENSOR: PublishPacket(topic, b"1", 1, retain, packet_id=1)})
+        self.begin_publishing(topic, retain=retain)
         self.fleet.settle()
+
+    def begin_publishing(self, topic, value=1, retain=True):
+        self.fleet.send({SENSOR: PublishPacket(topic, b"%d" % value, 1, retain, packet_id=value)})
 
     def connect(self):
         self.fleet.assembly.feed(self.fleet.peer, ClientClosed(self.number))
         self.number, self.seen = self.number + 1, 0
         self.fleet.assembly.feed(self.fleet.peer, ClientConnected(self.number, protocol="mqtt"))
-        properties = Properties(session_expiry_interval=3600, receive_maximum=2)
-        self.send(ConnectPacket(version=5, client_id="phone", clean_start=False, properties=properties))
+        properties = Properties(session_expiry_interval=self.expiry_s, receive_maximum=2)
+        self.send(ConnectPacket(version=5, client_id="phone", clean_start=not self.expiry_s, properties=properties))
 
     def subscribe(self):
         self.send(SubscribePacket(1, (TopicRequest("a/#", self.qos),)))
@@ -58,6 +64,10 @@ class Phone:
                 if packet.qos:
                     self.send(PubackPacket(packet.packet_id))
         return [(packet.topic, packet.retain) for packet in self.fleet.got(self.number)[first:]]
+
+    def values(self, topic):
+        self.read_all()
+        return [(int(one.payload), one.retain) for one in self.fleet.got(self.number) if one.topic == topic]
 
     def stored(self):
         """Return the number of the session's subscriptions."""
@@ -109,3 +119,47 @@ def test_a_fetcher_that_an_earlier_release_has_left_is_closed_and_the_backlog_st
     phone.connect()
     assert phone.read_all() == [(f"a/live/{number}", False) for number in range(backlog)]
     assert phone.stored() == 1
+
+
+def race(phone, steps, subscribe):
+    """Publish the values 1 to 3 under a/new, and subscribe when the cluster has taken so many steps with them."""
+    for value in (1, 2, 3):
+        phone.begin_publishing("a/new", value)
+    for _ in range(steps):
+        phone.fleet.step()
+    phone.send(subscribe)
+
+
+@both_sessions
+@pytest.mark.parametrize("qos", [0, 1])
+def test_a_fetched_value_does_not_overtake_live_ones(expiry_s, qos):
+    for steps in range(12):
+        phone = Phone(1, qos, expiry_s)
+        race(phone, steps, SubscribePacket(1, (TopicRequest("a/#", qos),)))
+        live = [(1, False), (2, False), (3, False)]
+        assert phone.values("a/new") in (live, [*live, (3, True)]), steps
+        assert phone.values("a/0") == 2 * [(1, True)]
+
+
+@both_sessions
+def test_a_changed_filter_gets_a_value_that_only_the_former_one_has_missed(expiry_s):
+    def subscribe(where):
+        return SubscribePacket(1, (TopicRequest("a/#", 1),), Properties(user_property=(("$where", where),)))
+
+    for steps in range(12):
+        phone = Phone(0, expiry_s=expiry_s)
+        phone.send(subscribe("value < 3"))
+        race(phone, steps, subscribe("value < 9"))
+        assert sorted(value for value, _ in phone.values("a/new")) == [1, 2, 3], steps
+
+
+@both_sessions
+@pytest.mark.parametrize("topics", ["a/#", "a/new"])
+def test_retained_messages_follow_the_backlog(expiry_s, topics, monkeypatch):
+    monkeypatch.setattr(login, "RECEIVE_WINDOW", 2)
+    phone, values = Phone(0, expiry_s=expiry_s), range(1, 10)
+    for value in values:
+        phone.begin_publishing("a/new", value)
+        phone.fleet.settle()
+    phone.send(SubscribePacket(1, (TopicRequest(topics, 1),)))
+    assert phone.values("a/new") == [*((value, False) for value in values), (values[-1], True)]

@@ -349,7 +349,7 @@ class ContextSwitching:
         if session.durable is not None:
             session.durable.reservations.open(number, initial)
         else:
-            subscriptions.serving[number] = subscriptions.initials[number] = initial
+            subscriptions.serve(initial, behind=session.outbox.last)
             # send before Done, so that the SDK's `caught_up` waits
             self._out.write(session, frame_of(number, [], last=False))
         self._retained.searches.ask(session.key & SESSION_MASK, initial)

@@ -216,6 +216,17 @@ async def test_caught_up_returns_what_a_change_of_context_brings():
             assert [one.attributes["n"] for one in await around.caught_up()] == expected
 
 
+@both_sessions
+@conversation
+async def test_a_retained_message_at_a_new_location_follows_the_queued_values_of_its_key(is_durable):
+    async with LocalCluster() as cluster, cluster.connect("me", durable=is_durable, receive_window=1) as me:
+        await me.set_context(north(0))
+        around = await me.subscribe(AROUND, initial="valid")
+        await publish(me, 1, 2, 3, 2000, valid_for=600, key="bus")
+        await me.set_context(north(2000))
+        assert await take(around, 4) == [1, 2, 3, 2000]
+
+
 @conversation
 async def test_what_waits_in_the_queue_after_a_reconnect_does_not_come_twice():
     async with LocalCluster() as cluster, cluster.connect(receive_window=1, **QUICK) as me:
