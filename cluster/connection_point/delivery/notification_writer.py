@@ -128,10 +128,10 @@ class NotificationWriter:
             if subscriptions.closed_now:
                 # Purge the queue once per round rather than per subscription: a client may close thousands.
                 subscriptions.closed_now = False
-                unsettled = session.queue.unsettled
-                session.queue.keep(subscriptions.live)
-                if session.durable is not None:
-                    self._deletions.report(session.client_id, unsettled - session.queue.unsettled, "unsubscribed")
+                if session.durable is None:
+                    session.outbox.keep(subscriptions.live)
+                else:
+                    self._deletions.report(session.client_id, session.durable.keep(subscriptions.live), "unsubscribed")
             if session.durable is not None:
                 self._flush_durable(session, session.durable)
                 continue

@@ -38,6 +38,7 @@ from cluster.connection_point.queue.interface import WINDOW_MIN, HeldSubscriptio
 from cluster.connection_point.queue.outbox import Chunk, Position
 from cluster.helpers.empty import NO_DICT, NO_SET
 from cluster.language.tree import Scalar
+from cluster.mqtt.subscribing import FETCHER_BIT
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
 from cluster.wire import columns, groups
@@ -314,9 +315,15 @@ class DurableSession(SessionQueue):
             self.paused.close(number)
             self.save()
 
-    def keep(self, live: Column) -> None:
-        """Remove the unsent notifications of closed subscriptions. `live[n]` is True if subscription n is open."""
-        self.settlement.purge_closed(live, keeps_redeliveries=self.mqtt is not None and bool(self.mqtt.closed))
+    def keep(self, live: Column) -> int:
+        """Remove the unsent notifications of closed subscriptions. `live[n]` is True if subscription n is open.
+
+        Returns their number, without the copies of retained messages for a repeated MQTT SUBSCRIBE. The next SUBSCRIBE
+        replaces those, so they are no loss.
+        """
+        is_mqtt = self.mqtt is not None
+        removed = self.settlement.purge_closed(live, keeps_redeliveries=bool(self.mqtt and self.mqtt.closed))
+        return sum(not (is_mqtt and one.given and one.numbers[0] & FETCHER_BIT) for one in removed)
 
     @property
     def redelivered_for(self) -> Collection[int]:

@@ -284,13 +284,13 @@ class Settlement:
         sent = progress.flight.keys() | progress.deliveries.keys()
         return set(columns.unpack(columns.UINT32, b"".join(entries[position].numbers for position in sent)))
 
-    def purge_closed(self, live: Column, *, keeps_redeliveries: bool) -> None:
-        """Remove the unsent notifications of closed subscriptions. `live[n]` is True if subscription n is open.
+    def purge_closed(self, live: Column, *, keeps_redeliveries: bool) -> list[OwedNotification]:
+        """Remove and return the unsent notifications of closed subscriptions. `live[n]` is True if n is open.
 
         Args:
             keeps_redeliveries: Also keep the notifications that were sent on an earlier connection.
         """
-        progress = self._progress
+        progress, removed = self._progress, []
         for entry in list(self._queue.entries.values()):
             is_with_client = entry.position in progress.flight and entry.position not in progress.delayed
             if is_with_client or (keeps_redeliveries and entry.position in progress.deliveries):
@@ -300,6 +300,8 @@ class Settlement:
             kept = known[live[known]]
             if len(kept) < len(numbers):
                 self.narrow(entry, kept.tobytes())
+                removed += [] if len(kept) else [entry]
+        return removed
 
     def narrow_all(self, wanted: Container[int]) -> None:
         """Narrow every notification to the `wanted` subscriptions, even those in flight."""

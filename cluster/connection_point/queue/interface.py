@@ -10,7 +10,6 @@ from cluster.connection_point.queue.marks import SessionMarks
 from cluster.connection_point.queue.recent_publishers import RecentPublishers
 from cluster.connection_point.queue.residence import Residence
 from cluster.connection_point.stored_policy import StoredPolicy
-from cluster.wire.columns import Column
 
 Position = NewType("Position", int)
 """A point in a session's queue. Notifications that are queued later have higher positions."""
@@ -93,10 +92,6 @@ class SessionQueue(ABC):
     @abstractmethod
     def consume(self, upto: int) -> bool:
         """Apply the client's cumulative acknowledgement. Return False if it is out of range."""
-
-    @abstractmethod
-    def keep(self, live: Column) -> None:
-        """Remove the queued notifications of closed subscriptions. `live` is a mask by subscription number."""
 
     @property
     def aside(self) -> frozenset[int]:

@@ -14,6 +14,7 @@ from cluster.mqtt.packets import (
     PublishPacket,
     SubscribePacket,
     TopicRequest,
+    UnsubscribePacket,
 )
 from tests.support.mqtt.many_devices import Fleet
 
@@ -163,3 +164,15 @@ def test_retained_messages_follow_the_backlog(expiry_s, topics, monkeypatch):
         phone.fleet.settle()
     phone.send(SubscribePacket(1, (TopicRequest(topics, 1),)))
     assert phone.values("a/new") == [*((value, False) for value in values), (values[-1], True)]
+
+
+def test_a_replaced_fetch_is_no_loss_but_what_an_unsubscribe_deletes_is():
+    phone = Phone(5)
+    phone.subscribe()
+    phone.subscribe()
+    assert phone.read_all() == [*retained(2), *retained(5)]
+    assert not phone.fleet.gauges().get("unread_unsubscribed")
+    phone.subscribe()
+    phone.publish("a/live")
+    phone.send(UnsubscribePacket(1, ("a/#",)))
+    assert phone.fleet.gauges()["unread_unsubscribed"] == 1
