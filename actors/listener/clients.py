@@ -401,7 +401,7 @@ class Clients:
         """Assign a number to a new connection and report it to the state machine."""
         self.gathering.pass_on_ended()
         if self._closed:
-            self._dispatch(ClientClosed(self._closed.popleft().number))
+            self._report_oldest_closed()
         client.number = self._next_number
         self._next_number += 1
         if not client.number % COLLECT_EVERY:
@@ -452,9 +452,13 @@ class Clients:
         self._closed.append(client)
         self.tick_if_overdue()
 
+    def _report_oldest_closed(self) -> None:
+        client = self._closed.popleft()
+        self._dispatch(ClientClosed(client.number, client.fault))
+
     def _report_closed(self) -> None:
         for _ in range(min(batch_size(len(self._closed), CLOSED_A_TURN), len(self._closed))):
-            self._dispatch(ClientClosed(self._closed.popleft().number))
+            self._report_oldest_closed()
         self._is_reporting_closed = bool(self._closed)
         if self._closed:
             self._loop.call_later(CLOSED_REST_S, self._report_closed)

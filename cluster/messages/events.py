@@ -117,6 +117,8 @@ class ClientReads(NamedTuple):
 
 class ClientClosed(NamedTuple):
     connection: int
+    fault: str = ""
+    """Why the listener has closed the socket on its own, if it has."""
 
 
 class ClientFull(NamedTuple):

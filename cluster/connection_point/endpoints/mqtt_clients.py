@@ -223,6 +223,10 @@ class MqttEndpoint(SocketEndpoint):
             frames, link.to_broker = link.to_broker, []
             owner.turns.submit(self.connection, frames)
 
+    def log_closed(self, reason: str) -> None:
+        client_id = self.connection.client_id or self._link.client_id
+        self._owner.connections.refusal_log.write_about(CLOSED, client_id, self.connection.address, reason)
+
     def disconnected(self) -> None:
         self._is_disconnected = True
         self._owner.pending[self._number] = self

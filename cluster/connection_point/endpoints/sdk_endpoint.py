@@ -75,6 +75,10 @@ class SdkEndpoint(SocketEndpoint):
     def _submit(self, bodies: list[bytes]) -> None:
         self._turns.submit(self.connection, bodies)
 
+    def log_closed(self, reason: str) -> None:
+        connection = self.connection
+        self._connections.refusal_log.write_about("connection closed", connection.client_id, connection.address, reason)
+
     def disconnected(self) -> None:
         self._turns.disconnected(self.connection)
 
@@ -122,7 +126,7 @@ class ForwardingSdkEndpoint(SdkEndpoint):
         try:
             bodies = self._reader.feed(data)
         except FrameTooLargeError as error:
-            self._log(str(error))
+            self.log_closed(str(error))
             self._end(Bye("too_large", str(error)))
             return
         if self._pings:  # forward only the Pongs that answer the home's Pings
@@ -212,17 +216,13 @@ class ForwardingSdkEndpoint(SdkEndpoint):
         self._out.append(SendClient(self._number, data))
 
     def lose_home(self, reason: str) -> None:
-        self._log(reason)
+        self.log_closed(reason)
         super().send(Bye("unavailable", reason))
         self._close_socket()
 
     def move(self, addresses: list[str]) -> None:
         usable = [one for one in addresses if one] or [""]
         self._end(Bye("redirect", "this connection point is about to leave", usable[self._number % len(usable)]))
-
-    def _log(self, reason: str) -> None:
-        connection = self.connection
-        self._connections.refusal_log.write_about("connection closed", connection.client_id, connection.address, reason)
 
     def _end(self, bye: Bye) -> None:
         """End the connection at the home too, and send the client the reason."""

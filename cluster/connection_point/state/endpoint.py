@@ -131,6 +131,9 @@ class SocketEndpoint(ClientEndpoint):
     def disconnected(self) -> None:
         """Handle the loss of the socket."""
 
+    def log_closed(self, reason: str) -> None:
+        """Log why the broker has closed the socket."""
+
     def stalled(self, stalled_ms: int) -> None:
         """Extend the endpoint's own deadlines by the time for which this process did not run."""
 

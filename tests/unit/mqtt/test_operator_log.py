@@ -6,6 +6,7 @@ import pytest
 
 from cluster.config import Durable
 from cluster.connection_point.clients.refusal_log import CLIENT_LINES
+from cluster.messages import ClientClosed
 from cluster.mqtt.packets import DisconnectPacket, Properties, PublishPacket, SubscribePacket, TopicRequest, Will
 from cluster.mqtt.reasons import Reason
 from tests.support.mqtt.site import PERSISTENT, Site
@@ -38,6 +39,17 @@ def test_a_refused_packet_is_logged_with_user_client_and_reason(packet, outcome,
     (line,) = site.log
     assert line.startswith(f"{outcome}: client 'truck/T1' from 127.0.0.1: ")
     assert reason in line
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_a_socket_that_the_listener_has_closed_is_logged_with_the_cause(is_forwarded):
+    site = Site(users=True)
+    if is_forwarded:
+        site.device("T1", user="truck", **PERSISTENT).say(DisconnectPacket())
+    peer, number = site.device("T1", slot=1, version=4, user="truck", clean_start=not is_forwarded).socket
+    site.assembly.feed(peer, ClientClosed(number, "TLS error: bad record"))
+    site.wait(0)
+    assert site.log == ["connection closed: client 'truck/T1' from 127.0.0.1: TLS error: bad record"]
 
 
 @pytest.mark.parametrize("topic", ["depot/door", "$SYS/broker/uptime"])
