@@ -141,7 +141,8 @@ class Collector:
             else:
                 # A string that is merely too long is reported as exceeding a limit, not as broken.
                 is_sound = self.is_valid(value) or (kind is str and 4 * len(value) > self._string_bytes)
-                self.skip(name, _NO_SPACE if is_sound else "broken or binary")
+                fault = "an integer of more than 64 bits" if kind is int else "broken or binary"
+                self.skip(name, _NO_SPACE if is_sound else fault)
                 if not is_sound and kind is not bytes and is_in_list(name):
                     self._mark_incomplete(name)
 

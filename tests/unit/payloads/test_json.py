@@ -161,3 +161,11 @@ def test_the_rest_of_an_identifier_is_not_a_unit(text):
         "b": 12,
         "c": 7,
     }
+
+
+@pytest.mark.parametrize("large", [2**64, -(2**63) - 1, 10**23 - 1])
+def test_an_integer_of_more_than_64_bits_is_skipped_as_such(large):
+    payload = f'{{"e":{{"t":{large}}},"f":1e23}}'.encode()
+    assert PayloadReader().attributes("t", payload) == {"f": 1e23, "topic": "t"}
+    (one,) = PayloadReader().describe("t", payload)
+    assert one.skips == [("e.t", "an integer of more than 64 bits")]
