@@ -1,6 +1,6 @@
 """Takes a message's position from the paths that its payload rule lists for `lat` and `lon`.
 
-Both coordinates come from one *source*, or neither is taken. A source is a group of paths that differ only in the
+The two coordinates never come from different *sources*. A source is a group of paths that differ only in the
 coordinate's name, such as `gps.lat` and `gps.lng`. A path that is listed for both coordinates is a field that holds
 the pair. `geo.is_position` decides whether a pair is usable.
 """
@@ -57,6 +57,11 @@ class Pair(NamedTuple):
         else:
             cause = "is out of range, which usually means that there is no fix"
         return f"{UNUSABLE}{', '.join(map(ascii, dict.fromkeys(self.paths)))} {cause}"
+
+    @property
+    def is_half(self) -> bool:
+        """Whether one coordinate is missing, and the other is in range."""
+        return ABSENT in self.values and is_position(*(1 if one is ABSENT else one for one in self.values))
 
     @property
     def has_numbers(self) -> bool:
@@ -124,9 +129,7 @@ class PositionSources:
 
     def is_usable(self, pair: Pair) -> bool:
         """Return whether to copy a pair. A rule with one coordinate also copies it if the message has no other."""
-        if len(self.names) == 1 and ABSENT in pair.values:
-            return is_position(*(1 if one is ABSENT else one for one in pair.values))
-        return is_position(*pair.values)
+        return is_position(*pair.values) or (len(self.names) == 1 and pair.is_half)
 
 
 def unread_position(content: Any) -> tuple[str, str] | None:

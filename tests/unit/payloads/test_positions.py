@@ -1,4 +1,4 @@
-"""A position is taken from one source or not at all, and one that cannot be used is reported with its cause."""
+"""A position is never taken from two sources, and one that cannot be used is reported with its cause."""
 
 import json
 
@@ -78,7 +78,7 @@ def test_a_position_is_read(payload, rule, split):
         ({"y": 60.17, "x": 25}, paths("y", "x", units_per_degree=10**7), "not two whole numbers"),
         ({"lat": 60.17, "lon": 24.94, "speed": 3}, OWN | {"units_per_degree": 10**7}, "not two whole numbers"),
         ({"p": "60.17,24.94"}, FIELD | {"units_per_degree": 10**7}, "not two whole numbers"),
-        ({"y": 60.17}, paths("y", "x"), "lacks the longitude"),
+        ({"y": 91}, paths("y", "x"), "lacks the longitude"),
         ({"y": "north", "x": True}, paths("y", "x"), "is not two numbers"),
         *(({"p": one}, FIELD, "nor a GeoJSON point") for one in ([24.94, 60.17], "", 60, "60,17,24,94", "a,b", FIX)),
         ({"p": {"type": "LineString", "coordinates": [[1, 2], [3, 4]]}}, FIELD, "nor a GeoJSON point"),
@@ -86,7 +86,6 @@ def test_a_position_is_read(payload, rule, split):
         (uplink({"latitude": 60.17, "longitude": 181}), TTS, "out of range"),
         (uplink({"latitude": 0, "longitude": 0}, **{"frm-payload": FIX}), TTS, "is 0, 0"),
         (uplink({"latitude": None, "longitude": None}), TTS, "is null"),
-        (uplink({"Latitude": 60.17, "Longitud": 24.94}), TTS, "lacks the longitude"),
         (uplink({"gps": FIX}), TTS, "does not read 'gps.latitude'"),
         (uplink({"gnss_lat": 60.17, "gnss_lng": 24.94}), TTS, "does not read 'gnss_lat'"),
         (uplink({"messages": [[{"type": "Latitude", "measurementValue": 60.17}]]}), TTS, "does not read 'messages.0.0"),
@@ -100,6 +99,22 @@ def test_an_unusable_position_is_reported(payload, rule, cause, split):
     position, (problem,) = placed(payload, rule | {"split": split})
     assert position == NOWHERE
     assert cause in problem
+
+
+@pytest.mark.parametrize("split", [False, True])
+@pytest.mark.parametrize(
+    ("payload", "rule", "expected"),
+    [
+        ({"y": 60.17}, paths("y", "x"), (60.17, None)),
+        ({"x": "24.94"}, paths("y", "x"), (None, 24.94)),
+        ({"y": 60.17, "lon": 3}, paths("y", "x"), (None, 3)),
+        ({"gps_lat": 60.17, "cell_lon": 3}, paths(["gps_lat", "cell_lat"], ["gps_lon", "cell_lon"]), (60.17, None)),
+        (uplink({"Latitude": 60.17, "Longitud": 24.94}), TTS, (60.17, None)),
+    ],
+)
+def test_a_lone_coordinate_is_copied_and_reported_but_never_joined_with_another(payload, rule, expected, split):
+    position, (problem,) = placed(payload, rule | {"split": split})
+    assert (position, "lacks the" in problem) == (expected, True)
 
 
 def test_the_next_listed_source_replaces_both_coordinates():
@@ -147,7 +162,7 @@ VALUES = st.recursive(
 
 
 @given(st.dictionaries(st.sampled_from(["p", "y", "x"]), VALUES), st.sampled_from([1, 100]))
-def test_any_payload_gives_a_position_or_none(payload, units):
+def test_any_payload_that_gets_both_coordinates_has_a_position(payload, units):
     reader = PayloadReader((PayloadRule("#", **paths(["p", "y"], ["p", "x"], units_per_degree=units)),))
     found = reader.attributes("t", json.dumps(payload).encode())
-    assert is_position(found.get("lat"), found.get("lon")) or not {"lat", "lon"} & found.keys()
+    assert is_position(found.get("lat"), found.get("lon")) or not {"lat", "lon"} <= found.keys()
