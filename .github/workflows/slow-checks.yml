@@ -15,7 +15,7 @@ jobs:
       matrix:
         command:
           - .ci/release slow
-          - .ci/release spark
+          - .ci/release spark previous
           - .ci/release seeds machines starts releases python deployment
           - .ci/soak 60
     uses: ./.github/workflows/checks.yml

@@ -45,8 +45,8 @@ def release(parts: tuple[str, ...], first: int | None, retry: bool) -> None:
         began_s = time.monotonic()
         first = random.Random(source.version).choice(FRESH_SEEDS) if first is None else first
         failed = list(plan.still_existing(record.unresolved(source), trees[0]))
-        tests = [] if parts == ("seeds",) else plan.marked_chunks("slow", trees[0])
-        planned = dict.fromkeys([*failed, *plan.seed_chunks(first), *tests])
+        tests = plan.marked_chunks("slow", trees[0]) if not parts or plan.TEST_PARTS.keys() & parts else []
+        planned = dict.fromkeys([*failed, *plan.seed_chunks(first), *plan.previous_chunks(), *tests])
         chunks = [one for one in planned if one.part in (parts or plan.PARTS)]
         # The simulations come last, so that they are left to fill the idle time beside Spark and Ray.
         chunks.sort(key=lambda one: (one not in failed, one.load, record.seconds_of(one)))

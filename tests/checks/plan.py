@@ -12,6 +12,7 @@ from typing import NamedTuple
 import click
 
 from tests.autoscale.scenarios import SCENARIOS
+from tests.checks.previous.release import CASES
 from tests.checks.work_tree import WorkTree
 from tests.sim.explorer.operations import OPERATIONS
 from tests.support.scheduling import Load, load_of
@@ -26,10 +27,14 @@ class Chunk(NamedTuple):
         return self.command.startswith("pytest ")
 
     @property
+    def is_previous(self) -> bool:
+        return self.command.startswith(f"{PREVIOUS} ")
+
+    @property
     def path(self) -> str:
-        """The test file, or the simulator's module without a suffix."""
+        """The test file, the prefix of the previous release's files, or the simulator's module without a suffix."""
         words = self.command.split()
-        return words[-1] if self.is_pytest else words[0].replace(".", "/")
+        return words[-1] if self.is_pytest or self.is_previous else words[0].replace(".", "/")
 
     @property
     def kind(self) -> str:
@@ -42,6 +47,8 @@ class Chunk(NamedTuple):
 
     @property
     def part(self) -> str:
+        if self.is_previous:
+            return "previous"
         if not self.is_pytest:
             return "seeds"
         return next(part for part, prefix in TEST_PARTS.items() if self.path.startswith(prefix))
@@ -57,8 +64,9 @@ TEST_PARTS = {
     "slow": "",
 }
 """The parts with slow tests, each with the prefix of its files. The first match counts."""
-PARTS = ("seeds", *TEST_PARTS)
+PARTS = ("seeds", "previous", *TEST_PARTS)
 
+PREVIOUS = "tests.checks.previous"
 EXPLORER = "tests.sim.explorer"
 SIMULATORS = {
     "tests.sim": 200,
@@ -92,6 +100,11 @@ def seed_chunks(first: int) -> list[Chunk]:
     return [Chunk(f"{command} --first {first} --seeds {seeds}") for command, seeds in simulators.items()]
 
 
+def previous_chunks() -> list[Chunk]:
+    """Return the chunks with the previous release's tests."""
+    return [Chunk(f"{PREVIOUS} {prefix}") for prefix in CASES]
+
+
 @functools.cache
 def marked_chunks(tier: str, tree: WorkTree) -> list[Chunk]:
     """Return a chunk for every file that has tests of this tier."""
@@ -108,6 +121,8 @@ def still_existing(chunks: list[Chunk], tree: WorkTree) -> Iterator[Chunk]:
     for chunk in chunks:
         if chunk.is_pytest:
             exists = chunk in marked_chunks(chunk.command.split()[-2], tree)
+        elif chunk.is_previous:
+            exists = chunk in previous_chunks()
         else:
             exists = (tree.folder / chunk.path).is_dir() or (tree.folder / f"{chunk.path}.py").exists()
         if exists:

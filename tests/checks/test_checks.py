@@ -61,6 +61,7 @@ def check(monkeypatch, tmp_path):
     for name, path in {"XDG_STATE_HOME": tmp_path, "RAN": tmp_path / "ran", "CHECKOUT": Path.cwd()}.items():
         monkeypatch.setenv(name, str(path))
     monkeypatch.setattr(plan, "seed_chunks", lambda first: [Chunk(f"fake {name} {first}") for name in "ab"])
+    monkeypatch.setattr(plan, "CASES", {})
     monkeypatch.setattr(plan, "marked_chunks", lambda tier, _: [Chunk("fake soak")] if tier == "soak" else [])
 
     def invoke(command, **environment):
@@ -199,6 +200,17 @@ def test_a_soak_runs_new_seeds_until_its_time_is_over_and_its_failures_block_a_r
         result, ran = check("soak 1 --first 0", FAILS="a")
     assert (result.exit_code, ran) == (1, ["a 0", "a 466", "b 0", "b 466", "soak", "soak"])
     assert check("release")[0].exit_code == 1
+
+
+def test_the_previous_releases_tests_are_a_part_whose_chunks_have_the_load_of_their_files(check, monkeypatch):
+    edit("earlier.py", SIMULATOR)
+    monkeypatch.setattr(plan, "PREVIOUS", "earlier")
+    monkeypatch.setattr(plan, "CASES", {"tests/live": 1, "tests/unit": 1})
+    assert [one.load for one in plan.previous_chunks()] == [Load.RAY, Load.TIMELY]
+    result, ran = check("release previous", FAILS="tests/live")
+    assert (result.exit_code, ran) == (1, ["tests/live", "tests/unit"])
+    monkeypatch.setattr(plan, "CASES", {"tests/unit": 1})
+    assert check("release previous")[0].exit_code == 0
 
 
 def test_the_scheduled_workflow_runs_every_part_of_the_release_checks():

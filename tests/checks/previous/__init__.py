@@ -1,0 +1,1 @@
+"""Runs the tests of an earlier release against this source. docs/internals/releasing.md describes the check."""
