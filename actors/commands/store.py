@@ -146,7 +146,7 @@ def checkpoint(config_path: str | None, directory: Path | None) -> None:
     """Move the session logs of a stopped cluster to its tables. Nothing is lost.
 
     A start and a stop do this by themselves, for the connection points that they run. Releases before 0.19 refuse the
-    data while any log is left, so run this command before you return to one of them.
+    data while any log is left. To undo an upgrade that has raised the format, use `store rollback` instead.
 
     \b
     kittiwake store checkpoint --config cluster.yaml
