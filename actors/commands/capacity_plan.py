@@ -32,12 +32,12 @@ class DeviceCosts(NamedTuple):
     return_s: float
     """The CPU time of a reconnect to an arbitrary worker."""
     extra_message_s: float
-    """The CPU time of a publication or notification beyond the model's default, which is for plain TCP."""
+    """The CPU time of a publication or notification beyond the model's default, which is for one unrestricted login."""
 
 
-PLAIN = DeviceCosts(memory_bytes=13_000, return_s=3.2e-3, extra_message_s=0.0)
-TLS = DeviceCosts(memory_bytes=35_000, return_s=7.1e-3, extra_message_s=7e-5)
-"""The times are for a 2 GHz Xeon, like the model's defaults."""
+PLAIN = DeviceCosts(memory_bytes=13_000, return_s=3.2e-3, extra_message_s=2e-5)
+TLS = DeviceCosts(memory_bytes=35_000, return_s=6e-3, extra_message_s=5e-5)
+"""The times are for a 2 GHz Xeon, like the model's defaults: 2.65 times those measured on an AMD EPYC."""
 WORKER_BYTES, FLEET_BYTES = 300_000_000, 600
 """The memory of each worker: a fixed part, and a part for each device of the whole fleet."""
 

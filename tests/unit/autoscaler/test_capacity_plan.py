@@ -41,9 +41,9 @@ def interest(tmp_path: Path) -> Path:
 
 def test_mqtt_devices_need_more_connection_points() -> None:
     words = ["--rate", "50000", "--notifications", "1"]
-    assert "(--mqtt-share 1): 16 keep the busiest" in ran(*words).output
+    assert "(--mqtt-share 1): 20 keep the busiest" in ran(*words).output
     document = json.loads(ran(*words, "--mqtt-share", "1", "--json").output)
-    assert document["layers"]["connection_point"]["slices"] == 16
+    assert document["layers"]["connection_point"]["slices"] == 20
 
 
 @pytest.mark.parametrize(
