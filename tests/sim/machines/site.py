@@ -65,7 +65,7 @@ class Network:
 class Site:
     """Runs the processes in a seeded order. It offers what `combined.network.Socket` needs of a network."""
 
-    suspended = ()
+    suspended, gathers = (), False
 
     def __init__(self, config, rng, note, first=None):
         self.net, self.free = Network(), 40
