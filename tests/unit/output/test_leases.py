@@ -32,6 +32,7 @@ def start(tmp_path, monkeypatch):
     """Return a function that starts the cluster `city` on a host. Its output has rows that are two days old."""
     append(tmp_path / "log", 0, readings(0, 5))
     monkeypatch.setattr(time, "time", lambda: START_S)
+    monkeypatch.setattr(leases, "PROBE_S", 0.01)  # no other cluster runs that could answer
 
     def on(host, *, data="lost", **limits):
         monkeypatch.setattr(socket, "gethostname", lambda: host)
