@@ -5,6 +5,7 @@ import pickle
 import queue
 
 import pytest
+from msgspec.structs import replace
 
 from actors.runtime.filter_worker import Worker
 from bench.hostile.attacks import costly_filters
@@ -221,7 +222,7 @@ def test_a_change_of_context_follows_a_permission_that_changes_meanwhile(edge):
 
 
 def comparable(parsed):
-    return parsed._replace(error=parsed.error and (type(parsed.error), vars(parsed.error)))
+    return replace(parsed, error=parsed.error and (type(parsed.error), vars(parsed.error)))
 
 
 @pytest.mark.slow
