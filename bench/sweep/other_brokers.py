@@ -56,7 +56,7 @@ def devices_for(trial: Trial) -> Devices:
 
 @contextlib.contextmanager
 def _one_core() -> Iterator[None]:
-    """Give the processes that start in this context the core of a single worker.
+    """Pin the processes that start in this context to one core, the same as for Kittiwake's single worker.
 
     Erlang and Java size their thread pools when they start, so it would be too late to pin them afterwards.
     """
@@ -69,7 +69,7 @@ def _one_core() -> Iterator[None]:
 
 
 def start(trial: Trial, directory: str, tls: TlsFiles | None, stack: contextlib.ExitStack) -> OtherBroker:
-    """Run the trial's other broker until the stack is closed. Raises RuntimeError if it does not start."""
+    """Start the broker that the trial names; `stack` stops it. Raises RuntimeError if it does not start."""
     with _one_core() if trial.factor == 1 else contextlib.nullcontext():
         if trial.other_broker == RABBITMQ:
             node = stack.enter_context(running_node(directory, tls))

@@ -118,7 +118,7 @@ class ClientReads(NamedTuple):
 class ClientClosed(NamedTuple):
     connection: int
     fault: str = ""
-    """Why the listener has closed the socket on its own, if it has."""
+    """The error for which the listener closed the socket, such as a damaged TLS record. Empty for other closes."""
 
 
 class ClientFull(NamedTuple):

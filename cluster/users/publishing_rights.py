@@ -59,7 +59,7 @@ READINGS_MAX: Final = 256
 Combinations arise when a message has several values for an attribute.
 """
 ALLOWED_TOPICS_MAX: Final = 32
-"""For how many topics a user's permission remembers that it allows them."""
+"""Maximum number of allowed topics that are cached for one user."""
 ALLOWED_TOPIC_CHARACTERS: Final = 256  # a longer topic is not remembered
 
 _NO_TOPICS: Final[frozenset[str]] = frozenset()
@@ -111,7 +111,7 @@ class PublishingRights:
         """Some topics for which `allows_topic` is true. They stay valid, because a changed role is a new object."""
 
     def allows_topic(self, topic: str) -> bool:
-        """Return whether the role sets nothing, tests only the topic, and allows this one."""
+        """Return whether the role allows every message on this topic unchanged, whatever its payload."""
         if topic in self.allowed_topics:
             return True
         if self._set or self._tested or not normal_matches(self._form, {_TOPIC: topic}):
@@ -141,7 +141,7 @@ class PublishingRights:
         if self.is_unrestricted:
             return publication
         if fast_paths.ENABLED and type(topic := values.get(_TOPIC)) is str and self.allows_topic(topic):
-            # A broker has made an MQTT message's content. Any other client's hidden names need the steps below.
+            # The broker derives an MQTT message's hidden attributes itself. Those of other clients are checked below.
             is_final = len(values) <= payloads.attributes_max if is_mqtt else HIDDEN not in "".join(values)
             if is_final:
                 return publication  # the topic decides

@@ -48,7 +48,7 @@ class SentRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     first: int
     copies: list[int]
-    """The `SentMessage.copy` of each packet."""
+    """For each packet in order, the value that `SentMessage.copy` would have."""
 
     @property
     def packet_ids(self) -> range:

@@ -34,7 +34,7 @@ class DeviceStates:
             pairs.add((names.latitude, names.longitude))
         self._inputs = self._inputs.union(*pairs)
         self._parts: list[tuple[str, ...]] = [*sorted(pairs), *((one,) for one in self._inputs.difference(*pairs))]
-        """What is taken from one reading as a whole: a pair of coordinates, an attribute, or a list."""
+        """The groups of attributes whose values must come from the same reading, such as a pair of coordinates."""
         self.devices: dict[object, dict[tuple[str, ...], _Newest]] = {}
         """Each device's newest reading with each part. The part () stands for any reading."""
 
@@ -50,7 +50,7 @@ class DeviceStates:
                 known[part] = new
 
     def matching(self, device: object) -> tuple[Notification, dict[str, Any]] | None:
-        """Return a device's newest reading and its state, or None if the state does not match."""
+        """Return a device's newest reading and its latest values, or None if these values do not match the filter."""
         known = self.devices[device]
         newest = known[()].reading
         state = dict(newest.attributes)

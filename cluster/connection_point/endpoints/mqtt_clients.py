@@ -203,7 +203,7 @@ class MqttEndpoint(SocketEndpoint):
         owner, connection = self._owner, self.connection
         owner.system_topics.bytes_received += len(data)
         now_us = owner.clock.time_us
-        # A persistent session's PUBACKs take a short path.
+        # A persistent subscriber's PUBACKs settle its queue directly, without being translated to frames.
         durable = unhindered_session(connection) if data[:2] == PUBACK_HEAD else None
         if durable is not None and (ended := self._protocol.take_pubacks(data, owner.next_tick)):
             owner.sessions.settle(durable, ended)
@@ -217,7 +217,7 @@ class MqttEndpoint(SocketEndpoint):
         if link.is_over:
             self.flush()  # end the session now, since the next read may be this client's new connection
         elif link.to_broker and {*map(type, link.to_broker)} == {Subscribe}:
-            # A returning fleet is served faster if all its packets are parsed first, which suits the CPU's caches.
+            # Open the subscriptions after all of the round's packets are parsed, which causes fewer cache misses.
             owner.pending[self._number] = self
         elif link.to_broker and self._home is None:
             frames, link.to_broker = link.to_broker, []
