@@ -79,6 +79,16 @@ def missing(server: Prometheus, window: render.Window) -> dict[str, str]:
     return found
 
 
+async def scraped(server: Prometheus, start_s: float, matchers: int) -> None:
+    """Wait until a graph of the matchers ends at this number. A size can last less than one scrape otherwise."""
+
+    def is_drawn() -> bool:
+        sizes = server.range(f'kittiwake_slices{{cluster="{NAME}",layer="matcher"}}', start_s, time.time(), SCRAPE_S)
+        return any(one.values[-1] == matchers for one in sizes)
+
+    await until(is_drawn, f"no scrape shows {matchers} matchers")
+
+
 async def kill_matcher(broker: Broker) -> None:
     """Kill a matcher and wait until another process has taken its place."""
     members = (await broker.status())["members"]
@@ -145,6 +155,7 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Promethe
                     for sizes in ({"matchers": 3, "exit_points": 2}, {"matchers": 2, "access_points": 2}):
                         operation = await broker.admin.scale(**sizes, timeout_s=WAIT_LIMIT_S)
                         assert operation["state"] == "done", operation["reason"]
+                        await scraped(server, start_s, sizes["matchers"])
                     await kill_matcher(broker)
                     await until(lambda: len(server.now("up == 1")) == 8, "newcomers are not found, or leavers kept")
                     await shown(broker)
