@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import getpass
 import json
 import logging
 import os
-import pwd
 import re
 import socket
 import sys
@@ -77,7 +77,11 @@ def forward(line: str, source: str) -> None:
 def account() -> str:
     """Return `USER@HOST` for the log of changes. Under `sudo`, the calling user's name follows."""
     try:
+        import pwd  # `getpass` would trust the environment, which `sudo` and `su` can leave unchanged
+
         user = pwd.getpwuid(os.getuid()).pw_name
+    except ImportError:  # Windows
+        user = getpass.getuser()
     except KeyError:  # a container's user may have no name
         user = f"uid {os.getuid()}"
     sudo = f" (sudo by {caller})" if (caller := os.environ.get("SUDO_USER")) else ""

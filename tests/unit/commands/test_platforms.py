@@ -60,6 +60,19 @@ async def test_a_reading_travels_from_windows_through_macos_to_windows(tmp_path)
             await process.communicate()
 
 
+def test_the_commands_of_a_client_load_on_windows():
+    program = """
+from actors.cli import main
+from actors.process.logs import account
+for name in ("pub", "sub", "replay", "condition", "alarm", "top", "scale"):
+    main([name, "--help"], standalone_mode=False)
+print(account())
+"""
+    windows = os.environ | dict.fromkeys(["LOGNAME", "USER", "LNAME", "SUDO_USER"], "") | {"USERNAME": "operator"}
+    printed = subprocess.check_output([sys.executable, "-c", LIKE_WINDOWS + program], cwd=ROOT, env=windows, text=True)
+    assert printed.splitlines()[-1].startswith("operator@")
+
+
 @pytest.mark.parametrize("has_proc", [True, False])
 def test_processes_are_found_with_and_without_proc(monkeypatch, has_proc):
     monkeypatch.setattr(process_table, "HAS_PROC", has_proc)
