@@ -13,6 +13,7 @@ from unittest import mock
 
 from cluster.health import verdict as health
 from cluster.helpers.failure_policy import REFUSALS_MAX
+from tests.support.brokers.edge import edge_broker
 from tests.support.waiting import deadline
 
 OUTAGES = ("down", "hanging", "overflowing")
@@ -77,6 +78,12 @@ class Script:
         if reaction in ("accept", "slow", "forget"):
             self.stored += numbers
         return reaction
+
+
+def small_broker(directory, script, **sections):
+    if script.fault == "overflowing":  # a sink's usual window would take all the readings, and none would be dropped
+        sections["flow"] = {"receive_window": 16}
+    return edge_broker(directory, durable={"queue_messages": script.queue_limit}, **sections)
 
 
 class Row(NamedTuple):

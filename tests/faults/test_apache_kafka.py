@@ -19,7 +19,7 @@ from actors.sinks.supervisor import request_reload, running_sinks, wait_for_star
 from bench.common.process import process_tree
 from cluster.client import connect
 from cluster.health.verdict import sink_flow
-from tests.faults.destination_table import BATCH_MAX, DEAD, FAULTS, Row, Script, check_cell
+from tests.faults.destination_table import BATCH_MAX, DEAD, FAULTS, Row, Script, check_cell, small_broker
 from tests.support.apache_kafka import PARTITIONS, PASSWORD, USER, KafkaNode
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation
@@ -99,7 +99,7 @@ async def kafka_row(node, directory, script, topic=None, password=PASSWORD):
     with reading_from(node, topic) as consumer:
         async with (
             await start_proxy(node, script),
-            edge_broker(directory, sinks=sinks, durable={"queue_messages": script.queue_limit}) as broker,
+            small_broker(directory, script, sinks=sinks) as broker,
             running(broker, "a") as sink,
         ):
             yield Row(

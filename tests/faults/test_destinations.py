@@ -25,7 +25,7 @@ from actors.web.push.routes import PUSH
 from actors.web.server import serving
 from actors.web.site import Site
 from cluster.health.verdict import sink_flow
-from tests.faults.destination_table import BATCH_MAX, DEAD, DOUBTS, FAULTS, GUILTY, Row, check_cell
+from tests.faults.destination_table import BATCH_MAX, DEAD, DOUBTS, FAULTS, GUILTY, Row, check_cell, small_broker
 from tests.support.brokers.edge import edge_broker
 from tests.support.kafka_stand_in import producer_class
 from tests.support.sinks import FAST_RETRY_S, Receiver, letters, publish, query, running
@@ -39,12 +39,6 @@ pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:apprise")
 
 def timeout_s(script):
     return TIMEOUT_S if script.fault == "hanging" else 30
-
-
-def small_broker(directory, script, **sections):
-    if script.fault == "overflowing":  # a sink's usual window would take all the readings, and none would be dropped
-        sections["flow"] = {"receive_window": 16}
-    return edge_broker(directory, durable={"queue_messages": script.queue_limit}, **sections)
 
 
 @contextlib.asynccontextmanager
