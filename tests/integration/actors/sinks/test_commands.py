@@ -158,7 +158,10 @@ def test_the_sink_process_and_its_commands(tmp_path, monkeypatch):
                 assert "added" in await kittiwake("sink", "reload")
                 await publish(broker, [{"m": 1}])
                 await until(lambda: len(log) == 2 and receiver.accepted[-1].attributes == {"m": 1})
-                assert await kittiwake("sink", "prune") == "deleted kittiwake/_sink/broken, with 4 notifications\n"
+                assert (await kittiwake("sink", "prune")).splitlines() == [
+                    f"kittiwake: cluster 'local', data in {tmp_path / 'data'}",
+                    "deleted kittiwake/_sink/broken, with 4 notifications",
+                ]
                 assert "no removed sink" in await kittiwake("sink", "prune")
 
     asyncio.run(scenario())
