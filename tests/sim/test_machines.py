@@ -63,7 +63,7 @@ def test_a_subscription_that_is_confirmed_too_early_is_found(name):
 
 
 @pytest.mark.full(after=3)
-@pytest.mark.parametrize("seed", sorted({419, 454, *(seed for seed, _ in KNOWN_CUTS.values())}))
+@pytest.mark.parametrize("seed", sorted({419, 454, 151844146, *(seed for seed, _ in KNOWN_CUTS.values())}))
 def test_service_returns_after_a_partial_fault(seed):
     outcome = cuts.play(seed)
     assert outcome.failure is None, f"python -m tests.sim.machines.cuts --replay {seed}"

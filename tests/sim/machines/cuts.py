@@ -204,7 +204,8 @@ class CutRun(Run):
                 await asyncio.sleep(0.05)
             self._receive(Reader(self, "late", unread), lambda process: process.machine is not machine)
         pause_s = PAUSE_S if self.cut in SINGLE and self.operation == "rest" else 2 * PAUSE_S
-        await asyncio.sleep(began + pause_s + 5 - self.now)
+        # A machine whose slices had nothing to store begins to wait only with the late subscription.
+        await asyncio.sleep(max(began + pause_s + 5 - self.now, 0 if site.kills else PAUSE_S))
         await self._status()
         out, received, started = self._out_of_service, len(reader.got), max(site.slices)
         await asyncio.sleep(began + LASTING_S - self.now)
