@@ -28,7 +28,8 @@ def end(process, number):
 @pytest.mark.parametrize("command", ["edge", "up"])
 def test_the_fleet_loses_nothing_that_was_acknowledged(tmp_path, command):
     disk, port = tmp_path / "disk", unused_port()
-    settings = {"data_directory": str(disk / "data"), "output": {"path": str(disk / "output")}, "mqtt": {"port": port}}
+    settings = {"data_directory": str(disk / "data"), "output": {"path": str(disk / "output")}}
+    settings["mqtt"] = {"port": port, "will_hold_s": 5}
 
     def waits():
         lines = (tmp_path / "stderr").read_text().splitlines()
@@ -65,6 +66,9 @@ def test_the_fleet_loses_nothing_that_was_acknowledged(tmp_path, command):
                         if ending:
                             await asyncio.to_thread(end, process, ending)
                     process = await start() if ending else process
+                    # The disk still has these devices as connected, so a restart holds their wills.
+                    verdict = await fleet.settle()
+                    assert not verdict.faults, f"{ending}, before the devices return: {verdict}"
                     for name in names:
                         fleet.power_on(name)
                     await fleet.run(rounds=3)
