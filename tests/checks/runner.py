@@ -20,8 +20,8 @@ from tests.checks.work_tree import WorkTree
 from tests.support.processes import end
 from tests.support.scheduling import HEAVY, Load, may_overlap, take_lowest_priority
 
-SEEDS_TIMEOUT_S = 1200
-TESTS_TIMEOUT_S = 3600
+TIMEOUT_S = 5400
+"""The longest chunks, those of the explorer and of the cuts, take up to half an hour on a fast core."""
 CLEANUP_S = 20
 LINES_SHOWN = 30
 
@@ -58,7 +58,7 @@ class RunningChunk:
         seconds = time.monotonic() - self._began_s
         code = self._process.poll()
         if code is None:
-            if time.monotonic() - self._unhindered_s < (TESTS_TIMEOUT_S if self.chunk.is_pytest else SEEDS_TIMEOUT_S):
+            if time.monotonic() - self._unhindered_s < TIMEOUT_S:
                 return None
             self.stop()
             with open(self._log, "a") as log:

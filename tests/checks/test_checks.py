@@ -181,7 +181,7 @@ def test_a_simulation_runs_beside_ray_at_the_lowest_priority(check, monkeypatch)
 
 
 def test_a_chunk_that_hangs_fails(check, monkeypatch):
-    monkeypatch.setattr(runner, "SEEDS_TIMEOUT_S", 0)
+    monkeypatch.setattr(runner, "TIMEOUT_S", 0)
     result, _ = check("release", HANGS="a")
     assert (result.exit_code, "not ended within" in result.output) == (1, True)
 
