@@ -9,6 +9,7 @@ from functools import partial
 
 import pytest
 from aiohttp import web
+from multidict import CIMultiDict
 from standardwebhooks import Webhook
 
 from actors.sinks import consumer
@@ -49,11 +50,12 @@ def test_retries_keep_the_order_and_the_id_and_are_signed(tmp_path):
 
     requests = asyncio.run(scenario())
     assert [one.attributes["n"] for one in requests] == [0, 0, 0, 1, 1, 2, 3, 4]
-    assert len({one.headers["webhook-id"] for one in requests}) == 5
-    for one in requests:
+    ids = [CIMultiDict(one.headers)["webhook-id"] for one in requests]  # an old multidict capitalises received names
+    assert len(set(ids)) == 5
+    for one, identity in zip(requests, ids, strict=True):
         assert one.headers["X-Site"] == "7"
         for secret in secrets:
-            assert Webhook(secret).verify(one.body, one.headers)["id"] == one.headers["webhook-id"]
+            assert Webhook(secret).verify(one.body, one.headers)["id"] == identity
 
 
 def test_a_dead_destination_delays_neither_publishers_nor_other_sinks(tmp_path):
