@@ -36,14 +36,14 @@ KNOWN = {
     "exchanges-not-resumed": (4, "duplicate|hole|liveness", "handshakes,cut,qos2,devices,mqtt-session"),
     "exchange-before-stored": (16, "duplicate|hole|liveness", "aim,crash,slow-disks,qos2,devices,mqtt-session"),
     "group-deduplicates-like-others": (1, "liveness", "aim,crash,slow-disks,group,sdk-publisher"),
-    "will-reserves-credit": (2, "liveness", "users,rates,wills,devices,cut"),
+    "last-credit-unused": (2, "liveness", "users,rates,wills,devices,cut"),
     "deadline-runs-while-paused": (1, "liveness", "users,flood"),
     "will-known-by-topic": (17, "presence", "presence,moves"),
     "will-not-held": (1, "will", "fleet,moves"),
     "login-timed-when-read": (8, "takeover", "presence,suspended-worker"),
     "last-report-wins": (28, "takeover", "presence,suspended-worker"),
     "socket-not-read": (4, "will|hole", "presence,suspended-worker"),
-    "will-ignores-return": (52, "presence", "presence,suspended-coordinator"),
+    "will-ignores-return": (12, "presence", "presence,suspended-worker"),
     "leaves-before-socket": (7, "noticed", "fleet,moves,move,plain"),
     "earlier-marks-stay-behind": (2, "duplicate", "moves,repeats,plain,clean-session,sdk-session,devices,qos2"),
     "marks-apply-to-groups": (6, "liveness", "moves,group,aim,crash,slow-disks,sdk-publisher,plain"),
@@ -131,6 +131,11 @@ def test_a_divided_condition_counts_each_reading_of_a_fleet_once_despite_crashes
 @pytest.mark.full
 def test_the_session_of_a_token_moves_during_a_forwarded_login_and_a_change_of_its_role():
     assert play(166241008, forced="+moves,+aim-moves,-workers,-replay").failure is None
+
+
+@pytest.mark.full
+def test_a_departing_connection_point_does_not_move_an_outdated_login():
+    assert play(95, forced="presence,suspended-coordinator").failure is None
 
 
 @pytest.mark.slow(after=6)

@@ -82,6 +82,13 @@ def _users_in_force_early():
         yield
 
 
+@contextmanager
+def _will_ignores_return():
+    """A return shows both in the order of the logins and in the newer login's stored will."""
+    with returns(".mqtt.will_watch.WillWatch.has_returned", False)(), returns(".mqtt.wills.Wills.claims", False)():
+        yield
+
+
 RIGHTS, PERMISSION = "users.publishing_rights.PublishingRights", "users.permission.Permission"
 PROGRESS, DIVISION = ".durable.delivery_progress.DeliveryProgress", ".migration.divisions.Division"
 SOURCES, EXCHANGES = ".interest.own_sources.OwnSources", "mqtt.exchanges.Exchanges"
@@ -126,12 +133,11 @@ MUTANTS = {
             np.flatnonzero(~np.array(came_before or [False] * len(chunk)))
         ),
     ),
-    "will-reserves-credit": around(
-        "mqtt.publishing.MqttPublishing.allow",
-        lambda old, self, upto, window, size: old(self, upto, window - (self._will is not None), size),
+    "last-credit-unused": around(
+        "mqtt.publishing.MqttPublishing.allow", lambda old, self, upto, window, size: old(self, upto, window - 1, size)
     ),
     "deadline-runs-while-paused": around(
-        "mqtt.connection.MqttConnection.tick", lambda old, self, now_ms, is_read: old(self, now_ms)
+        "mqtt.connection.MqttConnection.tick", lambda old, *given, is_read, **named: old(*given, **named)
     ),
     # Moves
     "login-timed-when-read": around(".clients.login_order.LoginOrder.assign", lambda old, *given: old(*given[:2])),
@@ -140,7 +146,7 @@ MUTANTS = {
         lambda old, self, one: old(self, replace(one, login_us=1 << 51) if hasattr(one, "login_us") else one),
     ),
     "socket-not-read": returns(".endpoints.mqtt_clients.MqttEndpoint.catch_up"),
-    "will-ignores-return": returns(".mqtt.will_watch.WillWatch.has_returned", False),
+    "will-ignores-return": _will_ignores_return,
     "will-known-by-topic": changed("mqtt.publishing._SPARKPLUG_WILL", lambda _: re.compile("")),
     "will-not-held": returns(".mqtt.wills.Wills.hold"),
     "leaves-before-socket": changed(".migration.session_receiver.STEP_MS", lambda _: -1),
