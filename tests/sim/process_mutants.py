@@ -55,9 +55,9 @@ def sender_changes_message(replace: Replace) -> None:
 def neighbours_not_replaced(replace: Replace) -> None:
     original = Recoveries.replace
 
-    def replace_alone(self: Recoveries, dead: Any, reason: str) -> None:
+    def replace_alone(self: Recoveries, dead: Any, reason: str, **named: bool) -> None:
         self._shared.in_process_of = lambda peer: [peer]  # type: ignore[method-assign]
-        original(self, dead, reason)
+        original(self, dead, reason, **named)
         del self._shared.in_process_of
 
     replace(Recoveries, "replace", replace_alone)

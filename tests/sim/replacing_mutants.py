@@ -52,7 +52,7 @@ def claims_not_taken_up(replace: Replace) -> None:
     replace(Replacing, "restore", lambda *_: None)
 
 
-@mutant("replacing keys are not on disk", seeds=30, scenario="keys_crash")
+@mutant("replacing keys are not on disk", seeds=150, scenario="keys_crash")
 def keys_not_on_disk(replace: Replace) -> None:
     original = RetainedStore.__init__
 

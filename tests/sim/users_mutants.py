@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import structs
+
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.filters.filter_task import FilterTask
 from cluster.connection_point.queue.guard import Guard
@@ -94,4 +96,4 @@ def permission_kept(replace: Replace) -> None:
 @mutant("a subscription goes to the matchers without its permission", seeds=5, scenario="users")
 def permission_not_joined(replace: Replace) -> None:
     original = FilterTask.run
-    replace(FilterTask, "run", lambda task: original(task._replace(permission=EVERYTHING_ALLOWED)))
+    replace(FilterTask, "run", lambda task: original(structs.replace(task, permission=EVERYTHING_ALLOWED)))
