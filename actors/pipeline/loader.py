@@ -32,7 +32,8 @@ def describe(error: Exception) -> str:
     """Return an error's message for the log and the status, without a stack trace and without secrets."""
     if isinstance(error, ModuleNotFoundError):
         module = (error.name or "").partition(".")[0]
-        return missing_extra("the pipeline", EXTRA_OF.get(module, "spark"), module)
+        extra = EXTRA_OF.get(module, "spark")  # `spark` has pyarrow too, and an edge does not need `broker` with Ray
+        return missing_extra("the pipeline", "spark" if extra == "broker" else extra, module)
     text = " ".join(str(error).strip().splitlines()[:2])
     return without_token(text if isinstance(error, KittiwakeError) else f"{type(error).__name__}: {text}")
 
