@@ -45,8 +45,13 @@ class RunningChunk:
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
-                preexec_fn=take_lowest_priority if chunk.load == Load.SIMULATED else None,
+                preexec_fn=self._prepare_process,
             )
+
+    def _prepare_process(self) -> None:
+        signal.signal(signal.SIGHUP, signal.SIG_DFL)  # under `nohup`, the tests' servers would ignore it too
+        if self.chunk.load == Load.SIMULATED:
+            take_lowest_priority()
 
     def runs_beside(self, other: Chunk) -> None:
         """Restart the time limit of a simulation that may get no CPU time."""

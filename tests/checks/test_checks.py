@@ -1,5 +1,6 @@
 """`.ci/release` repeats only what an edit affects and keeps failures on record, and `.ci/soak` ends by itself."""
 
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -178,6 +179,17 @@ def test_a_simulation_runs_beside_ray_at_the_lowest_priority(check, monkeypatch)
     monkeypatch.setattr(plan, "load_of", {"simulation": Load.SIMULATED, "ray_test": Load.RAY}.get)
     result, ran = check("release")
     assert (result.exit_code, ran) == (0, ["19"])
+
+
+def test_a_chunk_does_not_inherit_nohup(check, monkeypatch):
+    edit("hangup.py", "import signal\nassert signal.getsignal(signal.SIGHUP) == signal.SIG_DFL")
+    monkeypatch.setattr(plan, "seed_chunks", lambda _: [Chunk("hangup")])
+    former = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        result, _ = check("release")
+    finally:
+        signal.signal(signal.SIGHUP, former)
+    assert (result.exit_code, "1 passed" in result.output) == (0, True)
 
 
 def test_a_chunk_that_hangs_fails(check, monkeypatch):
