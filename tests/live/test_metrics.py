@@ -30,7 +30,10 @@ pytestmark = [
 
 SERIES_MOST = 1000
 """The maximum number of series per metric family across the cluster."""
-TLS = {f"kittiwake_{name}_expires_seconds" for name in ("certificate", "lanes_certificate", "client_trust")}
+TLS = {
+    *(f"kittiwake_{name}_expires_seconds" for name in ("certificate", "lanes_certificate", "client_trust")),
+    "kittiwake_login_files_expire_seconds",
+}
 """Metrics that exist only with TLS, which this cluster does not use."""
 
 
