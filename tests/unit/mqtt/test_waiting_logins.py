@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from cluster.config import ClientLimits, ClientPort
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
+    Authenticate,
+    Authenticated,
     ClientClosed,
     ClientConnected,
     ClientPassable,
@@ -15,12 +18,15 @@ from cluster.messages import (
     DivertClients,
     FindHome,
     MoveClients,
+    OperatorRequest,
     PassClient,
     Peer,
     Received,
 )
 from cluster.mqtt.packets import ConnackPacket, PublishPacket, Will
-from tests.support.mqtt.site import PERSISTENT, Firmware, Site
+from cluster.users.document import Limits, Role, User, UsersDocument, encode
+from cluster.users.secrets import stored_password
+from tests.support.mqtt.site import PERSISTENT, ROLES, SECRETS, Firmware, Site
 
 STAYER, HOME = Peer(CONNECTION_POINT, 0), Peer(CONNECTION_POINT, 1)
 LIMITS = ClientLimits(login_ms=6000)
@@ -236,6 +242,36 @@ def test_a_login_whose_forwarder_leaves_gets_no_disconnect_before_connack():
     site.wait(1)
     assert (device.socket, device.came) == (None, [])
     assert any("before CONNACK: the client moves" in line for line in site.log)
+
+
+def test_a_clean_login_whose_client_has_left_is_forwarded_and_publishes_everything():
+    site, checks = Site(users=True), []
+    roles = ROLES | {"slow": Role({}, "all", "all", limits=Limits(publications_per_s=5))}
+    users = {"operator": User("operator", SECRETS), "ana": User("slow", (str(stored_password("made", 16 * b"s")),))}
+    site.assembly.request(
+        OperatorRequest("users", msgspec.json.encode({"document": encode(UsersDocument(roles, users))}))
+    )
+    site.wait(1)
+    screen = site.device("screen", "t")
+    site.device("other", slot=1, will=Will("w", b"x"))  # its held will keeps the forwarder running
+
+    def hold_checks(_, instructions):
+        checks.extend(one for one in instructions if type(one) is Authenticate)
+        return [one for one in instructions if type(one) is not Authenticate]
+
+    record, site.assembly.instruct = site.assembly.instruct, hold_checks
+    device = Firmware(site, site.login("lamp", user="ana"), 1)
+    site.assembly.feed(HOME, ClientPassable(device.socket[1]))
+    device.say(*(PublishPacket("t", b"%d" % number) for number in range(20)))
+    device.drop()
+    site.scale(connection_points=1)
+    while not parts_of(site, HOME).client_departure.is_closed:
+        site.step()
+    site.assembly.instruct, (check,) = record, checks
+    site.assembly.feed(HOME, Authenticated(check.connection, site.assembly.checker(check.check)))
+    site.wait(6)
+    assert screen.messages() == [("t", str(number)) for number in range(20)]
+    assert "ana/lamp" not in parts_of(site, STAYER).table.by_client_id
 
 
 @pytest.mark.parametrize("version", [4, 5])
