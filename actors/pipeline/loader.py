@@ -32,8 +32,9 @@ def describe(error: Exception) -> str:
     """Return an error's message for the log and the status, without a stack trace and without secrets."""
     if isinstance(error, ModuleNotFoundError):
         module = (error.name or "").partition(".")[0]
-        extra = EXTRA_OF.get(module, "spark")  # `spark` has pyarrow too, and an edge does not need `broker` with Ray
-        return missing_extra("the pipeline", "spark" if extra == "broker" else extra, module)
+        # Both `broker` and `spark` install these two, but only `spark` is enough for the pipeline.
+        extra = "spark" if module in ("pyarrow", "pyroaring") else EXTRA_OF.get(module, "spark")
+        return missing_extra("the pipeline", extra, module)
     text = " ".join(str(error).strip().splitlines()[:2])
     return without_token(text if isinstance(error, KittiwakeError) else f"{type(error).__name__}: {text}")
 
