@@ -21,7 +21,7 @@ from tests.support.processes import end
 from tests.support.scheduling import HEAVY, Load, may_overlap, take_lowest_priority
 
 TIMEOUT_S = 5400
-"""The longest chunks, those of the explorer and of the cuts, take up to half an hour on a fast core."""
+"""The longest chunks, those of the explorer and of the cuts, take up to 20 minutes on a fast core."""
 CLEANUP_S = 20
 LINES_SHOWN = 30
 

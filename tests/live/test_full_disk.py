@@ -66,7 +66,7 @@ def test_the_fleet_loses_nothing_that_was_acknowledged(tmp_path, command):
                         if ending:
                             await asyncio.to_thread(end, process, ending)
                     process = await start() if ending else process
-                    # The disk still has these devices as connected, so a restart holds their wills.
+                    # The disk has these devices as connected, so a restart holds their wills, and a return drops them.
                     verdict = await fleet.settle()
                     assert not verdict.faults, f"{ending}, before the devices return: {verdict}"
                     for name in names:

@@ -84,7 +84,7 @@ def _users_in_force_early():
 
 @contextmanager
 def _will_ignores_return():
-    """A return shows both in the order of the logins and in the newer login's stored will."""
+    """The order of the logins and a newer stored will each reveal a return, so both checks are removed."""
     with returns(".mqtt.will_watch.WillWatch.has_returned", False)(), returns(".mqtt.wills.Wills.claims", False)():
         yield
 
