@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import shutil
 import socket
 import subprocess
@@ -59,7 +60,8 @@ def start_log(path, *options):
     """Start and stop a broker, and return its log."""
     with tempfile.TemporaryFile("w+") as log:
         with edge(path, *options, log=log):
-            pass
+            # This line follows the URL on stdout. `pread` leaves the offset that the broker writes at.
+            wait_for(lambda: b"ready on" in os.pread(log.fileno(), 1 << 20, 0), "the broker is not ready")
         log.seek(0)
         return log.read()
 
