@@ -20,8 +20,8 @@ from tests.checks.work_tree import WorkTree
 from tests.support.processes import end
 from tests.support.scheduling import HEAVY, Load, may_overlap, take_lowest_priority
 
-TIMEOUT_S = 5400
-"""The longest chunks, those of the explorer and of the cuts, take up to 20 minutes on a fast core."""
+TIMEOUT_S = 3600
+"""The time after which a chunk counts as hung. The longest chunks take about 20 minutes on a fast machine."""
 CLEANUP_S = 20
 LINES_SHOWN = 30
 
