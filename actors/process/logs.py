@@ -77,7 +77,7 @@ def forward(line: str, source: str) -> None:
 def account() -> str:
     """Return `USER@HOST` for the log of changes. Under `sudo`, the calling user's name follows."""
     try:
-        import pwd  # `getpass` would trust the environment, which `sudo` and `su` can leave unchanged
+        import pwd  # Unix only; unlike `getpass`, it does not take the name from environment variables
 
         user = pwd.getpwuid(os.getuid()).pw_name
     except ImportError:  # Windows
