@@ -98,6 +98,7 @@ class SiteFaults(Faults):
         connected = {one.name for one in network.sockets.values() if one.peer == victim}
         parts = network.parts().get(victim)
         involved = connected | {actor_of(one.client_id) for one in (parts.table.sessions.values() if parts else ())}
+        forwarded = _forwarded_to(parts) if parts else set()
         sessions = (one for own in network.parts().values() for one in own.table.sessions.values())
         awaited = {actor_of(one.client_id) for one in sessions if _awaits_socket(one)}
         involved |= {name for name in awaited if self._donors.get(name) == victim}
@@ -112,6 +113,8 @@ class SiteFaults(Faults):
             self.crash(victim)
         for name in sorted(involved & site.actors.keys()):
             site.actors[name].crashed(has_socket=name in connected)
+            if name in forwarded - connected:
+                site.actors[name].lost_home()
 
     def _has_published_at(self, name, peer):
         return isinstance(self.run.actors.get(name), Publisher) and self.network.latest[name].peer == peer
@@ -161,6 +164,12 @@ class SiteFaults(Faults):
         for actor in site.actors.values():
             actor.started()
         self.network.wake()
+
+
+def _forwarded_to(parts):
+    """Return the clients that are logged in at a connection point, but have their socket at another."""
+    relayed = (one for one in parts.table.connections.values() if one.forwarded_by is not None)
+    return {actor_of(one.session.client_id) for one in relayed if one.session is not None}
 
 
 def _awaits_socket(session):

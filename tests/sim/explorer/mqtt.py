@@ -92,6 +92,9 @@ class Connected(MqttClient, Actor):
     def crashed(self, has_socket):
         self._exposed = "crashed" if has_socket else "crashed in a move" if self.is_plain else "forwarded"
 
+    def lost_home(self):
+        self._exposed = "forwarded"  # between machines, even a plain socket is not passed
+
     def stopped(self):
         """Do nothing, because `_excuse_for` knows which connections a restart has ended."""
 

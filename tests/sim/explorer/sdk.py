@@ -40,6 +40,9 @@ class Actor:
     def crashed(self, has_socket):
         """Handle the crash of a connection point that had this client's socket, or else a copy of its session."""
 
+    def lost_home(self):
+        """Handle the crash of the connection point to which this client was forwarded, after `crashed`."""
+
     def stopped(self):
         """Handle a power failure, or the beginning or the end of a clean stop."""
         self.crashed(has_socket=True)
