@@ -103,7 +103,8 @@ async def resize_sink(site):
 
 
 async def drain(site):
-    node = site.machines.node_of(Peer(CONNECTION_POINT, DONOR))
+    slot = min(DONOR, max(one.slot for one in site.network.parts()))  # a restart may have removed the donor
+    node = site.machines.node_of(Peer(CONNECTION_POINT, slot))
 
     def state(action, **arguments):
         answer = site.network.request("drain", action=action, **arguments)
