@@ -108,7 +108,7 @@ def test_a_moved_will_survives_the_copy_that_its_crashed_donor_restores(first):
 def test_a_login_that_is_forwarded_between_machines_is_excused_when_its_home_crashes():
     schedule = "--first 151843805 --clients behind-durable,offline-qos0 --fault cp2 --step cp:ToClient"
     done = explore(f"--replay --operation drain --setup defaults {schedule}")
-    assert "offline-qos0 is excused: forwarded" in done.stdout
+    assert "offline-qos0 is excused: QoS 0 in flight" in done.stdout
     assert done.stdout.endswith("\npassed\n"), done.stdout[-2000:]
 
 

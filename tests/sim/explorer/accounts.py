@@ -21,6 +21,7 @@ EXCEPTIONS = {
     "opened before": INTERRUPTED,
     "shared repeat": INTERRUPTED,
     "next session": INTERRUPTED,
+    "QoS 0 in flight": "The message needs no acknowledgement",
     "redelivered": "The receiver's acknowledgement is lost",
     "quota": "A queue is full",
 }
@@ -55,6 +56,11 @@ class Subscribed(Account):
         self._run.excuse(self.name, exception)
         self._excused_from = min(self._excused_from, since)
         self._excused_until, self._opened = -inf if self._is_complete else inf, inf
+
+    def skip_in_flight(self, since, until):
+        """Do not owe the QoS 0 messages of this period, which a persistent session may have sent before a failure."""
+        self._run.excuse(self.name, "QoS 0 in flight")
+        self._excused_from, self._excused_until = min(self._excused_from, since), max(self._excused_until, until)
 
     def may_repeat(self, identity, exception, handling_s=0):
         """Record a delivery, and return whether its acknowledgement can have been lost since the faults began."""

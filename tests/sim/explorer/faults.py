@@ -98,7 +98,7 @@ class SiteFaults(Faults):
         connected = {one.name for one in network.sockets.values() if one.peer == victim}
         parts = network.parts().get(victim)
         involved = connected | {actor_of(one.client_id) for one in (parts.table.sessions.values() if parts else ())}
-        forwarded = _forwarded_to(parts) if parts else set()
+        forwarded = _forwarded_to(parts) if parts and site.has_machines else set()
         sessions = (one for own in network.parts().values() for one in own.table.sessions.values())
         awaited = {actor_of(one.client_id) for one in sessions if _awaits_socket(one)}
         involved |= {name for name in awaited if self._donors.get(name) == victim}
@@ -169,7 +169,7 @@ class SiteFaults(Faults):
 def _forwarded_to(parts):
     """Return the clients that are logged in at a connection point, but have their socket at another."""
     relayed = (one for one in parts.table.connections.values() if one.forwarded_by is not None)
-    return {actor_of(one.session.client_id) for one in relayed if one.session is not None}
+    return {actor_of(one.session.client_id) for one in relayed if one.session is not None and not one.is_outdated}
 
 
 def _awaits_socket(session):

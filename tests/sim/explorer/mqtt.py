@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections import deque
 from functools import partial
+from math import inf
 
 from cluster.mqtt import packets
 from tests.sim.client import require
@@ -188,8 +189,6 @@ class Subscriber(Connected):
                 return
             self._has_subscribed = True
             self.account.confirm()
-        elif not self._request.qos:
-            self.account.confirm()
         self.is_ready = True
 
     def _ended(self, connection):
@@ -199,12 +198,12 @@ class Subscriber(Connected):
         elif not self.is_persistent and connection.excuse:
             self.account.excuse(connection.excuse)
         elif not self._request.qos and connection.excuse:  # only what was in flight, or not yet stored as sent
-            self.account.excuse(connection.excuse, self.site.now - IN_FLIGHT_S)
+            self.account.skip_in_flight(self.site.now - IN_FLIGHT_S, connection.ended)
 
     def _login_failed(self, connection, excuse):
         # The queued QoS 0 messages follow the CONNACK at once, so the session's home may have sent them, however old.
         if excuse in ("crashed", "forwarded") and self.is_persistent and not self._request.qos:
-            self.account.excuse(excuse)
+            self.account.skip_in_flight(-inf, connection.ended)
 
     def receive(self, connection, packet):
         if isinstance(packet, packets.SubackPacket | packets.UnsubackPacket):
