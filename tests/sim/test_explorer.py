@@ -105,10 +105,17 @@ def test_a_moved_will_survives_the_copy_that_its_crashed_donor_restores(first):
 
 
 @pytest.mark.full
-def test_a_login_that_is_forwarded_between_machines_is_excused_when_its_home_crashes():
-    schedule = "--first 151843805 --clients behind-durable,offline-qos0 --fault cp2 --step cp:ToClient"
-    done = explore(f"--replay --operation drain --setup defaults {schedule}")
-    assert "offline-qos0 is excused: QoS 0 in flight" in done.stdout
+@pytest.mark.parametrize(
+    "schedule",
+    [
+        "--operation drain --first 151843805 --step cp:ToClient --clients behind-durable,offline-qos0",
+        "--operation follow --first 151843803 --step cp:FromClient --clients qos0-persistent",
+    ],
+    ids=["login forwarded between machines", "DISCONNECT not yet read"],
+)
+def test_a_crash_excuses_the_qos_0_messages_in_flight(schedule):
+    done = explore(f"--replay --setup defaults --fault cp2 {schedule}")
+    assert "is excused: QoS 0 in flight" in done.stdout
     assert done.stdout.endswith("\npassed\n"), done.stdout[-2000:]
 
 

@@ -197,8 +197,12 @@ class Subscriber(Connected):
             self.account.excuse(connection.excuse, self.site.suspended[self.name])
         elif not self.is_persistent and connection.excuse:
             self.account.excuse(connection.excuse)
-        elif not self._request.qos and connection.excuse:  # only what was in flight, or not yet stored as sent
-            self.account.skip_in_flight(self.site.now - IN_FLIGHT_S, connection.ended)
+        elif not self._request.qos and (connection.excuse or self._was_cut(connection)):
+            self.account.skip_in_flight(self.site.now - IN_FLIGHT_S, connection.ended)  # or not yet stored as sent
+
+    def _was_cut(self, connection):
+        """Return whether a crash or a power failure has closed the socket, possibly before a DISCONNECT was read."""
+        return self._exposed == "crashed" or connection.began <= self.site.faults.restarted_at < inf
 
     def _login_failed(self, connection, excuse):
         # The queued QoS 0 messages follow the CONNACK at once, so the session's home may have sent them, however old.
