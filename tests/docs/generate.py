@@ -342,7 +342,7 @@ PAGES = {
     "reference/metrics.md": metrics,
     "reference/policies.md": policies,
     "reference/sdk-api.md": sdk_api,
-    "reference/users.md": users,
+    "reference/users-file.md": users,
     "reference/wire-protocol.md": wire_protocol,
 }
 
