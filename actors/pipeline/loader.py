@@ -32,7 +32,8 @@ def describe(error: Exception) -> str:
     """Return an error's message for the log and the status, without a stack trace and without secrets."""
     if isinstance(error, ModuleNotFoundError):
         module = (error.name or "").partition(".")[0]
-        # EXTRA_OF lists pyarrow and pyroaring under `broker`. The extra `spark` installs them too, with Spark itself.
+        # For pyarrow and pyroaring, EXTRA_OF would advise installing `kittiwake[broker]`. The pipeline also needs
+        # Spark, so advise `kittiwake[spark]`, which installs all three.
         extra = "spark" if module in ("pyarrow", "pyroaring") else EXTRA_OF.get(module, "spark")
         return missing_extra("the pipeline", extra, module)
     text = " ".join(str(error).strip().splitlines()[:2])

@@ -58,7 +58,7 @@ class Subscribed(Account):
         self._excused_until, self._opened = -inf if self._is_complete else inf, inf
 
     def skip_in_flight(self, since, until):
-        """Do not owe the QoS 0 messages of this period, which a persistent session may have sent before a failure."""
+        """Allow this period's QoS 0 messages to be missing, because the broker may have sent them before a failure."""
         self._run.excuse(self.name, "QoS 0 in flight")
         self._excused_from, self._excused_until = min(self._excused_from, since), max(self._excused_until, until)
 

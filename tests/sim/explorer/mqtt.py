@@ -94,7 +94,8 @@ class Connected(MqttClient, Actor):
         self._exposed = "crashed" if has_socket else "crashed in a move" if self.is_plain else "forwarded"
 
     def lost_home(self):
-        self._exposed = "forwarded"  # between machines, even a plain socket is not passed
+        # A socket cannot be handed to another machine, so there even a client with plain TCP is forwarded.
+        self._exposed = "forwarded"
 
     def stopped(self):
         """Do nothing, because `_excuse_for` knows which connections a restart has ended."""
@@ -198,7 +199,8 @@ class Subscriber(Connected):
         elif not self.is_persistent and connection.excuse:
             self.account.excuse(connection.excuse)
         elif not self._request.qos and (connection.excuse or self._was_cut(connection)):
-            self.account.skip_in_flight(self.site.now - IN_FLIGHT_S, connection.ended)  # or not yet stored as sent
+            # The broker may skip the messages that were in flight, or whose sending it had not yet recorded on disk.
+            self.account.skip_in_flight(self.site.now - IN_FLIGHT_S, connection.ended)
 
     def _was_cut(self, connection):
         """Return whether a crash or a power failure has closed the socket, possibly before a DISCONNECT was read."""
