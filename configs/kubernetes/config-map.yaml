@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: kittiwake-0-26-0
+  name: kittiwake-0-27-0
 data:
   cluster.yaml: |
     name: kittiwake                           # identifies the state in the store, so keep it when you upgrade

@@ -5,9 +5,9 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: kittiwake-0-26-0
+  name: kittiwake-0-27-0
 spec:
   minAvailable: 3
   selector:
     matchLabels:
-      ray.io/cluster: kittiwake-0-26-0
+      ray.io/cluster: kittiwake-0-27-0

@@ -5,7 +5,7 @@
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: kittiwake-0-26-0-up
+  name: kittiwake-0-27-0-up
 spec:
   backoffLimit: 20
   ttlSecondsAfterFinished: 600        # lets a later `kubectl apply` run the Job again
@@ -18,8 +18,8 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: up
-          image: registry.example/kittiwake:0.26.0
-          command: [ray, job, submit, --address, "http://kittiwake-0-26-0-head-svc:8265", --]
+          image: registry.example/kittiwake:0.27.0
+          command: [ray, job, submit, --address, "http://kittiwake-0-27-0-head-svc:8265", --]
           args: [kittiwake, up, --replace, --detach, --config, /etc/kittiwake/cluster.yaml]
           env:
             - {name: RAY_AUTH_MODE, value: token}

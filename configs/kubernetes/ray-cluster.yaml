@@ -2,7 +2,7 @@
 apiVersion: ray.io/v1
 kind: RayCluster
 metadata:
-  name: kittiwake-0-26-0
+  name: kittiwake-0-27-0
 spec:
   rayVersion: "2.61.0"                # must be the version in the image
   authOptions:
@@ -36,10 +36,10 @@ spec:
             requiredDuringSchedulingIgnoredDuringExecution:
               - topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: {ray.io/cluster: kittiwake-0-26-0}
+                  matchLabels: {ray.io/cluster: kittiwake-0-27-0}
         containers:
           - name: ray-head
-            image: &image registry.example/kittiwake:0.26.0
+            image: &image registry.example/kittiwake:0.27.0
             securityContext: *container-security
             env:
               - name: RAY_health_check_failure_threshold   # a head that is cut off must not declare all workers dead
@@ -57,7 +57,7 @@ spec:
             projected:
               defaultMode: 288        # 0440
               sources:
-                - configMap: {name: kittiwake-0-26-0}
+                - configMap: {name: kittiwake-0-27-0}
                 - secret:
                     name: kittiwake-tls
                     items:
