@@ -56,7 +56,7 @@ def _intervals(policy: ScalingPolicy) -> Found:
         yield ("look_back_period_s",), f"below metrics_interval_s ({policy.metrics_interval_s:g} s)"
     try:
         ZoneInfo(policy.timezone)
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         yield ("timezone",), f"{policy.timezone!r} is not an IANA time zone, such as Europe/Madrid"
 
 

@@ -73,7 +73,7 @@ class StormDevice(FleetDevice):
         self.transport, _ = await loop.create_connection(lambda: self, "127.0.0.1", port, local_addr=local, **secure)
         try:
             await self.request(self.login())
-        except (asyncio.CancelledError, TimeoutError):
+        except asyncio.CancelledError, TimeoutError:
             self.given_up.append(self.connection)
             raise
         if not self._is_lost:

@@ -231,7 +231,7 @@ def _request(config_path: str | None, name: str, **body: object) -> dict[str, An
 def _operator() -> str:
     try:
         return f"{getpass.getuser()} (command line)"
-    except (KeyError, OSError):  # a container's user may have no name
+    except KeyError, OSError:  # a container's user may have no name
         return "the command line"
 
 

@@ -133,7 +133,7 @@ def renewed_certificate(
         former.verify_directly_issued_by(authority)
         names = former.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         purposes = former.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
-    except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):
+    except ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound:
         raise NotRenewable(f"{certificate} was not made together with {ca}; renew it where it was issued") from None
     mutual = ExtendedKeyUsageOID.CLIENT_AUTH in purposes
     return issuer.issue(former.subject, (*names, *added), server_key, mutual)

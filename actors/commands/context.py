@@ -24,7 +24,7 @@ def _read_context(ctx: click.Context, parameter: click.Parameter, pairs: tuple[s
             raise click.BadParameter(f"{pair!r} is not NAME=VALUE, such as limit=40")
         try:
             values[name] = msgspec.json.decode(text)
-        except (msgspec.DecodeError, RecursionError, UnicodeError):
+        except msgspec.DecodeError, RecursionError, UnicodeError:
             values[name] = text
     try:
         return changed_context({}, values)

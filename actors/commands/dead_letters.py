@@ -34,7 +34,7 @@ def _readable(line: bytes) -> bytes:
     try:
         letter = msgspec.json.decode(line)
         content = take_content(letter["attributes"])
-    except (msgspec.DecodeError, LookupError, TypeError, AttributeError):
+    except msgspec.DecodeError, LookupError, TypeError, AttributeError:
         return line
     if content is None:
         return line

@@ -197,7 +197,7 @@ async def read_lines(stream: IO[bytes]) -> AsyncIterator[list[tuple[int, bytes]]
             free_slots.acquire()
             try:
                 chunk = read(CHUNK_BYTES)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 chunk = b""
             try:
                 loop.call_soon_threadsafe(chunks.put_nowait, chunk)
@@ -222,6 +222,6 @@ def _reader(stream: IO[bytes]) -> Callable[[int], bytes]:
     """Return a function that reads up to n available bytes without waiting for more."""
     try:
         descriptor = stream.fileno()
-    except (OSError, ValueError):  # the stream has no file descriptor
+    except OSError, ValueError:  # the stream has no file descriptor
         return cast("Callable[[int], bytes]", getattr(stream, "read1", stream.read))
     return lambda size: os.read(descriptor, size)

@@ -27,7 +27,7 @@ def _read_area(ctx: click.Context, parameter: click.Parameter, text: str | None)
         return None
     try:
         area = Box(*map(float, text.strip().removeprefix("box").strip("()[] ").replace(",", " ").split()))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise click.BadParameter(f"{text!r} is not SOUTH,WEST,NORTH,EAST, such as 40.35,-3.8,40.5,-3.6") from None
     if not (-90 <= area.south < area.north <= 90 and -180 <= area.west < area.east <= 180):
         raise click.BadParameter("expected -90 <= SOUTH < NORTH <= 90 and -180 <= WEST < EAST <= 180")

@@ -53,7 +53,7 @@ def _announced(readings: Iterable[Publication]) -> Iterator[Publication]:
 def _zone(ctx: click.Context, param: click.Parameter, name: str | None) -> tzinfo | None:
     try:
         return None if name is None else zoneinfo.ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise click.BadParameter(f"{name!r} is no time zone; write a name such as Europe/Madrid") from None
 
 

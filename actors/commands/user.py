@@ -87,7 +87,7 @@ def _roles(ctx: click.Context) -> list[str]:
     try:
         reader = users_reader(chosen_config(ctx.params.get("config_path"), surely=False))
         return names_in(or_template(reader.text()), reader.name)[0]
-    except (KittiwakeError, OSError, UnicodeError, click.ClickException):  # the command itself will report it
+    except KittiwakeError, OSError, UnicodeError, click.ClickException:  # the command itself will report it
         return []
 
 

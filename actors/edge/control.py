@@ -141,7 +141,7 @@ def ask_uplink(directory: Path, request: str) -> Any:
             connection.connect(path)
             connection.sendall(f"{request}\n".encode())
             reply = msgspec.json.decode(b"".join(iter(lambda: connection.recv(1 << 16), b"")))
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         raise NoUplink(f"no uplink runs with data in {directory}; {_how_to_start(directory)}") from None
     except (OSError, msgspec.DecodeError) as error:
         raise KittiwakeError(f"the uplink with data in {directory} does not answer: {error}") from error

@@ -170,7 +170,7 @@ class Acceptor:
         """Accept one connection, and return whether there was one."""
         try:
             accepted, _ = listener.accept()
-        except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+        except BlockingIOError, InterruptedError, ConnectionAbortedError:
             return False
         except OSError as error:
             if error.errno not in SHORTAGES:

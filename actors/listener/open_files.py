@@ -24,7 +24,7 @@ def allow_open_files(wanted: int = MOST) -> int:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (trial, hard))
             soft = trial
-        except (ValueError, OSError):
+        except ValueError, OSError:
             highest = trial - 1
         trial = (soft + highest + 1) // 2
     return soft

@@ -36,6 +36,6 @@ class SubscriptionCipher:
         try:
             data = base64.b64decode(encoded)
             plain = self._cipher.decrypt(data[:NONCE_BYTES], data[NONCE_BYTES:], None)
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             return id, None
         return id, msgspec.json.decode(plain, type=Subscription)

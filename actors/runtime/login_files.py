@@ -171,7 +171,7 @@ def _parsed(text: str) -> list[Certificate]:
         blocks = blocks_in(text)
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=b"".join(blocks))
         return list(map(Certificate.of, blocks))
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return []
 
 

@@ -47,7 +47,7 @@ def busy_cores(path: Path = STAT) -> tuple[int, float] | None:
                 listed += 1
                 busy += sum(ticks[place] for place in BUSY)
                 total += sum(ticks)
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return None
     # In a container, the file may be empty or number the cores differently.
     if listed != len(allowed_cores) or not total:
@@ -68,7 +68,7 @@ def process_core_wait_ms(pid: int) -> int:
     """Return the longest total time that a thread of a local process has waited for a core, or 0 if unknown."""
     try:
         return max(waited_for_core_ns(one / "schedstat") for one in Path(f"/proc/{pid}/task").iterdir()) // 1_000_000
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 
@@ -77,7 +77,7 @@ def process_cpu_ms(pid: int) -> int:
     try:
         user, system = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[11:13]
         return (int(user) + int(system)) * 1000 // os.sysconf("SC_CLK_TCK")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 
@@ -89,5 +89,5 @@ def waited_for_core_ns(path: Path = SCHEDSTAT) -> int:
             return int(os.read(descriptor, 100).split()[1])
         finally:
             os.close(descriptor)
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 0

@@ -223,7 +223,7 @@ class _Connection(asyncio.Protocol):
         self._response.size += len(data)
         try:
             self._parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+        except httptools.HttpParserError, httptools.HttpParserUpgrade:
             self._end("the response is not valid HTTP")
         if self._response.size > RESPONSE_BYTES:
             self._end("the response's headers are too long")

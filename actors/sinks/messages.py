@@ -87,7 +87,7 @@ def iso_time(unix_s: float, precision: str = "seconds") -> str:
     """Format a time in ISO 8601. A device's clock can be beyond the calendar, which must not stop a sink."""
     try:
         return iso_text(round(unix_s * 1e6), precision)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return f"invalid time {unix_s:g}"
 
 

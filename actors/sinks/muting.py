@@ -225,7 +225,7 @@ class MutingDestination(Destination):
                 try:
                     async with asyncio.timeout(ASK_S):
                         self._state, self._fresh_until_s = await self._ask_coordinator(), asked_s + CACHED_S
-                except (KittiwakeError, TimeoutError):  # the coordinator is being replaced
+                except KittiwakeError, TimeoutError:  # the coordinator is being replaced
                     self._fresh_until_s = time.monotonic() + ASK_AGAIN_S
 
     async def keep_releasing(self, consumer: Consumer, catch_up: Callable[[], Awaitable[None]]) -> None:

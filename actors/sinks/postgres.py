@@ -129,7 +129,7 @@ class PostgresDestination(Destination):
                 yield self._connection, timer
             finally:
                 timer.cancel()
-        except (UndeliverableError, UnclearError):
+        except UndeliverableError, UnclearError:
             raise
         except (psycopg.Error, DeliveryError) as error:
             await self.close()

@@ -200,5 +200,5 @@ def retry_after_s(header: str, now_s: float) -> float:
             return float(header)
         date = parsedate_tz(header)
         return 0.0 if date is None else max(0.0, mktime_tz(date) - now_s)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0

@@ -56,7 +56,7 @@ def service_of(pid: int, processes: Path = Path("/proc")) -> Service | None:
     asked = ["systemctl", *(["--user"] if own else []), "show", "--property=MainPID,Restart", unit]
     try:
         done = subprocess.run(asked, capture_output=True, text=True, timeout=SYSTEMD_S, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     facts = dict(line.split("=", 1) for line in done.stdout.splitlines() if "=" in line)
     if facts.get("MainPID") != str(pid):
@@ -68,6 +68,6 @@ def stay_ended(service: Service) -> bool:
     """Stop a service so that systemd does not restart it, and return whether that succeeded."""
     try:
         done = subprocess.run([*service.stop, "--no-ask-password"], capture_output=True, timeout=SYSTEMD_S, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return False
     return done.returncode == 0

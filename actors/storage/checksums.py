@@ -355,6 +355,6 @@ def _decodes(decode: Callable[[Row], object] | None, row: Row) -> bool:
     try:
         if decode is not None:
             decode(row)
-    except (msgspec.DecodeError, ValueError, TypeError):
+    except msgspec.DecodeError, ValueError, TypeError:
         return False
     return True

@@ -44,7 +44,7 @@ def read_record(path: Path) -> CommitRecord | None:
     """Return a file's record, or None if there is none. An unreadable record has position 0, and so claims nothing."""
     try:
         content = record_path(path).read_bytes()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError:
         content = b""

@@ -87,7 +87,7 @@ def read_alive_file(directory: Path, run: str) -> tuple[str | None, CoordinatorA
     try:
         its_run, node, term, host, port = (directory / ALIVE_FILE).read_text().split(" ")
         return (node, CoordinatorAddress(int(term), host, int(port))) if its_run == run else (None, None)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None, None
 
 

@@ -37,7 +37,7 @@ class ListedUsers:
     def read(self) -> Memory:
         try:
             return self._unsaved or msgspec.msgpack.decode(self._path.read_bytes(), type=dict[str, Listed])
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return {}
 
     def update(self, document: UsersDocument, removed: str | None = None) -> tuple[UsersDocument, list[str]]:

@@ -196,7 +196,7 @@ class StoreOutput:
                     finally:
                         rows += writer.sealed_rows
                         writer.close()
-            except (Fenced, FencedError):
+            except Fenced, FencedError:
                 continue  # another process has taken over the slot
             except (OutputError, OSError) as error:
                 failed[slot] = str(error)  # an error in an abandoned slot must not stop the caller

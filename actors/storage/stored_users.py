@@ -123,7 +123,7 @@ def local_users_warning(config: Config) -> list[str]:
         return []
     try:
         return _unapplied(config, decode_users(read_document(config, USERS)))
-    except (StoreError, OSError):
+    except StoreError, OSError:
         return []
 
 

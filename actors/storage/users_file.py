@@ -94,7 +94,7 @@ class UsersReader:
         """Return the contents that `save` has backed up."""
         try:
             return msgspec.json.decode(self._last_good_path.read_bytes(), type=dict[str, str])
-        except (OSError, ValueError, msgspec.DecodeError):
+        except OSError, ValueError, msgspec.DecodeError:
             return {}
 
 
@@ -149,7 +149,7 @@ class UsersFile:
             await asyncio.sleep(POLL_S)
             try:
                 await self._poll(admin)
-            except (KittiwakeError, OSError):
+            except KittiwakeError, OSError:
                 self._must_resend = True  # the coordinator is being replaced, or the folder is unavailable
 
     async def _poll(self, admin: Admin) -> None:

@@ -64,7 +64,7 @@ class Coverage:
         async with self._slots, self._turn:
             try:
                 await self._refresh()
-            except (KittiwakeError, TimeoutError):
+            except KittiwakeError, TimeoutError:
                 return web.json_response({"error": "the cluster's sources are not available"}, status=503)
             stations = self._current_stations(query.quantity)
             document = await asyncio.to_thread(self._document, query, stations)

@@ -86,7 +86,7 @@ class WebSessions:
             return ""
         try:
             token = await self.log_in(first.request.user, first.request.password, first.request.address)
-        except (AccessDenied, RefusedError):
+        except AccessDenied, RefusedError:
             return ""  # the page shows its own login form, which gives the reason
         first.partner, self._sessions[token].partner = self._sessions[token], first
         return token

@@ -34,7 +34,7 @@ def lock_machine(*, shared: bool = False) -> None:
     mode = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
     try:
         fcntl.lockf(descriptor, mode | fcntl.LOCK_NB)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         holder = os.pread(descriptor, 300, 0).decode(errors="replace")
         print(f"Waiting for {PATH}, last taken by {holder}. Set {SKIP}=1 to run now.", file=sys.stderr, flush=True)
         fcntl.lockf(descriptor, mode)

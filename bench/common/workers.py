@@ -44,7 +44,7 @@ class Workers:
 
         try:
             return await asyncio.to_thread(wait)
-        except (EOFError, ConnectionResetError):
+        except EOFError, ConnectionResetError:
             raise RuntimeError(f"the {name} ended") from None
 
     def close(self) -> None:

@@ -103,7 +103,7 @@ class Observer:
                     answer = f"{response.status} {response.read().decode().strip()}"
             except ConnectionRefusedError:
                 answer = "refused"
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 answer = "no answer"
         self._answers[node.name].append((self._elapsed_s(), answer))
 

@@ -96,7 +96,7 @@ def _written(text: str, order: Order | None, zone: tzinfo) -> float | None:
         if text.replace(".", "", 1).isdecimal() and len(text.partition(".")[0]) > 8:  # 8 digits are YYYYMMDD
             return seconds_at(float(text))
         moment = _year_first(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return (moment if moment.tzinfo else moment.replace(tzinfo=zone)).timestamp()
 

@@ -109,7 +109,7 @@ def details_of(encoded: bytes) -> dict[str, Scalar]:
     """Decode details that any client may have written. The SDK never sends invalid ones, which count as none."""
     try:
         return {name: literal(value) for name, value in _decode_details(encoded).items()} if encoded else {}
-    except (msgspec.DecodeError, ValueError, FilterError):
+    except msgspec.DecodeError, ValueError, FilterError:
         return {}
 
 

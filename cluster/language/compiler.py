@@ -181,7 +181,7 @@ def _arithmetic(calculate: Callable[[Any, Any], Any], left: Evaluator, right: Ev
             return None
         try:
             result = calculate(one, other)
-        except (ZeroDivisionError, OverflowError):
+        except ZeroDivisionError, OverflowError:
             return None
         if type(result) is int:
             return result if INTEGER_LOWEST <= result <= INTEGER_HIGHEST else float(result)

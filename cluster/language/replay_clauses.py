@@ -123,7 +123,7 @@ def time_us(moment: str, now_us: int, name: str = "since") -> int:
             given = datetime.fromisoformat(moment)
             return round((given if given.tzinfo else given.replace(tzinfo=UTC)).timestamp() * 1e6)
         seconds = seconds_of(moment, name)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(
             f"{name}: {moment[:40]!r} is not 'now', a duration such as 24h, or a time such as 2025-06-01T08:00Z"
         ) from None
@@ -151,7 +151,7 @@ def moment_text(moment: Moment, name: str) -> str:
         return moment_text(datetime(moment.year, moment.month, moment.day).astimezone(), name)
     try:
         text = moment if isinstance(moment, str) else f"{seconds_of(moment, name):f}"
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise FilterError(f"{name}: a {type(moment).__name__} is neither a time nor a duration") from None
     if not isinstance(moment, timedelta) and _UNIX_SECONDS.fullmatch(text) and float(text) > DURATION_S_MAX:
         return iso_text(round(float(text) * 1e6))

@@ -164,7 +164,7 @@ def literal(value: object) -> Scalar:
         raise FilterError("null cannot be compared; ask for it with 'is null'")
     try:
         whole = value.__index__()
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         raise FilterError(
             f"a value must be a bool, an integer, a finite float or a string, not {type(value).__name__}"
         ) from None

@@ -192,7 +192,7 @@ class MqttSource(_MqttEnd, Source):
         if any(topic_matches(one, packet.topic) for one in self._topics):
             try:
                 publication = publication_of(packet, _LIMITS, self._payloads)
-            except (ViolationError, TooManyReadingsError):
+            except ViolationError, TooManyReadingsError:
                 self.lost += 1
             else:
                 self._bytes += len(publication)

@@ -58,7 +58,7 @@ class RecentAttributes:
                 if CONTENT in attributes:
                     take_content(attributes)
                 self._present.add(attributes)
-            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):  # malformed, or nested too deeply
+            except msgspec.DecodeError, UnicodeDecodeError, RecursionError:  # malformed, or nested too deeply
                 continue
         if self._present.readings >= HALF:
             self._former, self._present = self._present, Seen()

@@ -489,7 +489,7 @@ def _carried_in(filter: str) -> _Carried | None:
     _, found, rest = filter.rpartition(_CARRIED)
     try:
         return _decode(b64decode(rest[1:].partition('"')[0])) if found else None
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         return None
 
 

@@ -44,7 +44,7 @@ def is_topic(value: object) -> TypeGuard[str]:
     try:
         encoded = value.encode()
         return len(encoded) <= LENGTH_MAX and text_of(encoded) == value
-    except (UnicodeEncodeError, ViolationError):
+    except UnicodeEncodeError, ViolationError:
         return False
 
 

@@ -65,7 +65,7 @@ def normal_date(text: object) -> str | None:
         moment = datetime.fromisoformat(text)
         if moment.tzinfo is not None:
             moment = moment.astimezone(UTC).replace(tzinfo=None)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return moment.isoformat(timespec="milliseconds") + "Z"
 

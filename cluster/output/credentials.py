@@ -21,6 +21,6 @@ def credentials_in(path: str) -> dict[str, str | None]:
         }
     except OSError as error:
         raise ValueError(f"credentials file {path}: {error.strerror}") from None
-    except (configparser.Error, KeyError, UnicodeError):
+    except configparser.Error, KeyError, UnicodeError:
         needed = f"a section [{profile}] with aws_access_key_id and aws_secret_access_key"
         raise ValueError(f"credentials file {path} must have {needed}") from None

@@ -183,7 +183,7 @@ class LocalDisk:
     def names(self, folder: str) -> list[str]:
         try:
             return sorted(os.listdir(self.root / folder))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return []
 
     def size(self, path: str) -> int:
@@ -275,7 +275,7 @@ def open_disk(place: str | Path) -> LocalDisk | RemoteDisk:
         return S3Disk(text)
     try:
         system, path = pafs.FileSystem.from_uri(text)
-    except (ValueError, OSError):
+    except ValueError, OSError:
         import fsspec  # optional dependency
 
         # Disable the directory cache, or a reader that follows the log would not see new files.

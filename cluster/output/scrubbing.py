@@ -87,7 +87,7 @@ class Scrubber:
             try:
                 checked_bytes(self._disk, one)
                 self.sound.add(one.path.rpartition("/")[2])
-            except (OutputError, FileNotFoundError):
+            except OutputError, FileNotFoundError:
                 if one.path in read_newest(self._disk, one.slot).segments:  # or another process has compacted it
                     rows = f"{one.rows:,} rows from {iso_text(one.time_first_us)} to {iso_text(one.time_last_us)}"
                     yield one.path, f"is damaged or missing: readers lack {rows}"

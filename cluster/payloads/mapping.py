@@ -52,7 +52,7 @@ class ValueMapping:
                 raise ConfigError(f"attributes.{name} has an empty path")
         try:
             self._zone = None if timezone == "UTC" else zoneinfo.ZoneInfo(timezone)
-        except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+        except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
             raise ConfigError(f"timezone {timezone!r} is not a time zone such as Europe/Madrid") from None
         self.sources = sources
         self.position = position

@@ -384,7 +384,7 @@ class PayloadReader:
             return None
         try:
             values = _decode_flat(payload)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return None
         return values if len(values) <= capacity and "topic" not in values else None
 
@@ -396,7 +396,7 @@ class PayloadReader:
             return None
         try:
             readings = _decode_flat_list(payload)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return None
         if not readings or not all(readings) or max(map(len, readings)) > capacity or is_pack(readings):
             return None
@@ -412,7 +412,7 @@ class PayloadReader:
         values: dict[str, Value] = {}
         try:
             count = _add_leaves(values, _decode_nested(payload), "")
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return None
         if not 0 < count == len(values) <= capacity or "topic" in values:  # "a.b" can name two values
             return None

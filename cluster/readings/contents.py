@@ -280,5 +280,5 @@ def _silent(stream: IO[bytes]) -> bool:
     """Return whether no data arrives within PIPE_SILENCE_S. A stream that does not support `select` gives False."""
     try:
         return not select.select([stream.fileno()], [], [], PIPE_SILENCE_S)[0]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False

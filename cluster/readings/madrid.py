@@ -304,7 +304,7 @@ def _inspect(path: Path, report: ReadingsReport) -> _File | None:
         try:
             _, _, year, month, day = map(int, columns.keys(columns.split(line)))
             return _File(path, columns, date(year, month, day), size_bytes(path))
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             continue
     if columns is None:
         report.trouble(path.name, 0, "not read, as its header is not that of a file of readings")

@@ -66,7 +66,7 @@ def zone_named(name: str) -> ZoneInfo:
     try:
         if _ZONE_NAME.fullmatch(name):
             return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         if not _has_zones():
             raise FilterError("this machine has no time zone database: install the Python package tzdata") from None
     raise FilterError(f"unknown time zone {name[:64]!r}: use an IANA name, such as 'Europe/Madrid' or 'UTC'")

@@ -100,7 +100,7 @@ def _read_json(text: str, limits: FilterLimits) -> tuple[str, ParsedRule | None]
         return text, None
     try:
         document: Any = msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return text, None
     if not isinstance(document, dict) or THEN not in document:
         return text, None

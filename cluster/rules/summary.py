@@ -50,7 +50,7 @@ def unpack(publication: bytes) -> tuple[str, bytes] | None:
         attributes = _attributes(publication)
         summary = attributes[SUMMARY] = _decode(attributes.get(SUMMARY, ""))
         unpacked = msgspec.msgpack.encode(attributes)  # this fails for integers that the rule could not store
-    except (msgspec.DecodeError, ValueError, TypeError, OverflowError, RecursionError):
+    except msgspec.DecodeError, ValueError, TypeError, OverflowError, RecursionError:
         return None
     return (summary.report, unpacked) if all(_is_possible(one, summary.readings) for one in summary.pane) else None
 

@@ -43,7 +43,7 @@ def decode_entry(entry: bytes) -> Entry:
     """Decode a stored reading. SQLite does not check the bytes of a value, so a damaged one yields a placeholder."""
     try:
         return _decode_entry(entry)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return Entry(Reading({}, time_us=UNREADABLE), boot=0, uptime_us=0, queued_us=(1 << 63) - 1)
 
 

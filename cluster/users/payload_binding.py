@@ -167,7 +167,7 @@ def _parsed(text: str) -> tuple[list[Any], str]:
     """Parse the JSON value at the start of a text. Return `([value], remaining text)`, or `([], text)` on failure."""
     try:
         document, end = _parse_leniently(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return [], text
     return [document], text[end:]
 

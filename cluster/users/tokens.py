@@ -92,7 +92,7 @@ class TokenValidator:
     def _usable(self, text: str) -> list[tuple[bytes, Any]]:
         try:
             entries = json.loads(text)["keys"]
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except ValueError, KeyError, TypeError, RecursionError:
             entries = None
         if not isinstance(entries, list):
             raise DamagedFileError('keys: the file is not a JWKS of the form {"keys": [...]}')

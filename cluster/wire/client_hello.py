@@ -37,7 +37,7 @@ def read_hello(data: bytes) -> ClientHello | None:
         extensions = _entries(_vector(record, at, 2)[0])
         groups, versions = _numbers(extensions.get(_GROUPS, b"")[2:]), _numbers(extensions.get(_VERSIONS, b"")[1:])
         shares = list(_entries(extensions.get(_KEY_SHARES, b"")[2:]))  # each of the three begins with its length
-    except (ValueError, struct.error):
+    except ValueError, struct.error:
         return None
     return ClientHello(groups, shares if TLS_1_3 in versions else None, _RESUMPTION_MODES in extensions)
 

@@ -125,7 +125,7 @@ def take_content(attributes: dict[str, Any]) -> Content | None:
             content = _decode_properties(written)
         payload = b64decode(text) if flags & BINARY else text.encode()
         return msgspec.structs.replace(content, payload=payload, qos=min(qos, 2), retain=bool(flags & _RETAINED))
-    except (ValueError, IndexError, TypeError, RecursionError):
+    except ValueError, IndexError, TypeError, RecursionError:
         return None
 
 

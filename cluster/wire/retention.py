@@ -41,7 +41,7 @@ def marked(publication: bytes, valid_for_ms: int, key: str, *, attributes_max: i
     try:
         attributes = _decode(publication)
         text = msgspec.msgpack.decode(attributes.pop(CONTENT), type=str) if CONTENT in attributes else PER_SEPARATOR
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return publication
     # The key is in hexadecimal, because permissions search the text before it for names.
     text = f"{text}{_MARK}{valid_for_ms} {key.encode().hex()}"

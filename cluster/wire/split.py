@@ -56,7 +56,7 @@ def is_reading_payload(payload: bytes, attributes: Mapping[str, Any]) -> bool:
     """Return whether a payload is exactly the `reading_payload` of some of these attributes."""
     try:
         return payload == _to_json({name: attributes[name] for name in _from_json(payload)})
-    except (KeyError, ValueError, RecursionError):
+    except KeyError, ValueError, RecursionError:
         return False
 
 

@@ -116,7 +116,7 @@ async def converse(rng: random.Random, port: int) -> None:
     for _ in range(rng.randrange(4)):
         try:
             await asyncio.wait_for(reader.read(1 << 16), 0.01)
-        except (TimeoutError, OSError):
+        except TimeoutError, OSError:
             break
     writer.transport.abort()
 

@@ -126,7 +126,7 @@ def main() -> int:
             try:
                 with tempfile.TemporaryDirectory() as folder:
                     check_seed(Path(folder), server.new_database(), seed, 60)
-            except (AssertionError, TimeoutError):
+            except AssertionError, TimeoutError:
                 failed += 1
                 print(f"seed {seed}: {traceback.format_exc(limit=-2)}", flush=True)
     print(f"{failed} of {arguments.seeds} seeds failed")

@@ -296,7 +296,7 @@ def _id_line(last_id: str) -> bytes:
 def _resume_time(last_id: str) -> str | None:
     try:
         return iso_text(round((float(last_id) - OVERLAP_S) * 1e6)) if last_id else None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise HttpError(400, "parameter", "Last-Event-ID is not the id of an event") from None
 
 

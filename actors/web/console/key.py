@@ -32,5 +32,5 @@ def read_key(config: Config) -> str | None:
         if config.store.url is not None:
             return (cached_document(config, KEY_FILE) or b"").decode("ascii") or None
         return (config.directory / KEY_FILE).read_text(encoding="ascii").strip() or None
-    except (OSError, StoreError, UnicodeError):
+    except OSError, StoreError, UnicodeError:
         return None

@@ -32,7 +32,7 @@ def time_cell(time_s: float | None, zone: tzinfo) -> str | float | None:
     """Return a time in ISO 8601, or unchanged if it is unknown or beyond the calendar."""
     try:
         return None if time_s is None else datetime.fromtimestamp(time_s, zone).isoformat(timespec="milliseconds")
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return time_s
 
 

@@ -532,7 +532,7 @@ def well_formed(payload: bytes, limits: ClientLimits) -> bool:
     """Return whether the matchers will accept the payload. This mirrors the validation in `index/batch.py`."""
     try:
         attributes = attributes_of(payload)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, OverflowError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError, OverflowError:
         return False
     return _entry_count(payload) <= limits.attributes and _are_within_limits(attributes, limits)
 

@@ -56,7 +56,7 @@ class RuleResumption:
                 records = saved.rule_states.get(subscription.number, []) if are_current else []
                 try:
                     self._rule_runner.store.read(subscription, records)
-                except (ValueError, msgspec.DecodeError):
+                except ValueError, msgspec.DecodeError:
                     self._rule_runner.restart(subscription)
                 else:
                     self._rule_runner.schedule(subscription)
@@ -138,6 +138,6 @@ def _load(subscription: RuleSubscription[Session], state: MovedRule) -> bool:
     try:
         if subscription.running_rule is not None:
             subscription.running_rule.restore(state.rule_state)
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         return False
     return True

@@ -49,7 +49,7 @@ def _shown(publication: bytes) -> str:
         return f"{len(publication)} bytes"
     try:
         attributes = msgspec.msgpack.decode(publication, type=dict[str, bool | int | float | str | None])
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         return f"{len(publication)} malformed bytes"
     content = take_content(attributes)
     attributes.pop(READINGS, None)

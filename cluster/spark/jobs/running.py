@@ -168,7 +168,7 @@ def behind(source: Input, progress: Progress) -> int | None:
     slots = log.slots()
     try:
         read = offsets.from_json(json.loads(progress.end or "{}"))
-    except (ValueError, AttributeError, TypeError):
+    except ValueError, AttributeError, TypeError:
         return None
     return sum(max(0, one.next - max(one.first, read.get(slot, 0))) for slot, one in slots.items())
 
@@ -246,7 +246,7 @@ def watched(spark: SparkSession, show: Show) -> Iterator[None]:
             try:
                 active = set(tracker.getActiveStageIds())
                 stages = [tracker.getStageInfo(stage) for stage in active]
-            except (Py4JError, OSError):
+            except Py4JError, OSError:
                 return  # the JVM has exited; the main thread gets its own error
             finished += len(last - active)
             last = active

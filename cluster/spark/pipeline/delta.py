@@ -173,7 +173,7 @@ class Table:
                 return []
             uri, options = delta_location(self.lake, self.name)
             before = _list_files(DeltaTable(uri, version=self._own_version, storage_options=options), self.columns)
-        except (FileNotFoundError, DeltaError):  # the log has been cleaned up
+        except FileNotFoundError, DeltaError:  # the log has been cleaned up
             return [_UNBOUNDED]
         old, new = ({(one.path, one.times_us) for one in files} for files in (before, self.files()))
         return sorted({times_us for _, times_us in old ^ new})

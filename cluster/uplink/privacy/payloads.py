@@ -46,7 +46,7 @@ def checked_content(
     checked = Content(about=about, payload=payload, qos=content.qos, retain=content.retain, expires_s=content.expires_s)
     try:
         document = _parse(payload.decode())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         document = short_text(payload) or _ABSENT
         if type(document) is str and type(raw.get(value_name)) in (int, float):
             document = number_of(document)

@@ -100,7 +100,7 @@ class Prometheus:
                 reason = error.read().decode("utf-8", "replace")
             try:
                 reason = json.loads(reason)["error"]
-            except (ValueError, KeyError, TypeError):
+            except ValueError, KeyError, TypeError:
                 reason = reason[:200]
             raise PrometheusError(f"{self._url} rejected {description}: {reason}") from error
         except (OSError, ValueError, KeyError) as error:

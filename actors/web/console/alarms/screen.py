@@ -180,7 +180,7 @@ class AlarmsScreen:
         try:
             async with asyncio.timeout(DETAILS_S):
                 definitions, muting = await asyncio.gather(self._definitions(), self._mutes())
-        except (KittiwakeError, TimeoutError):
+        except KittiwakeError, TimeoutError:
             definitions, muting = {}, MuteState()
             note = note or "The mutes and the rules cannot be read, so they are not shown."
         active = unacknowledged = critical = matching = 0  # only `matching` depends on the search

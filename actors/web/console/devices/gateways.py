@@ -48,7 +48,7 @@ class Gateways:
             try:
                 await self._follow()
                 self._answered.clear()
-            except (KittiwakeError, OSError):  # the pages show the states as unknown
+            except KittiwakeError, OSError:  # the pages show the states as unknown
                 self._answered.set()
                 await asyncio.sleep(POLL_S)
 

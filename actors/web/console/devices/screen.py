@@ -223,7 +223,7 @@ class DevicesScreen:
         try:  # the devices must appear while the cluster does not answer
             async with asyncio.timeout(ALARMS_WAIT_S):
                 return await self._alarms(caller)
-        except (KittiwakeError, OSError):  # which includes TimeoutError
+        except KittiwakeError, OSError:  # which includes TimeoutError
             return {}, "The alarms are not known at the moment."
 
     async def _gateway_rows(self, caller: Caller) -> list[Document]:

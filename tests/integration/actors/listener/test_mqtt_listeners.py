@@ -33,7 +33,7 @@ from tests.support.users.certificates import Authority
 async def is_admitted(port: int, **login: Any) -> bool:
     try:
         return (await Device().connect(port, **login)).answer.reason == Reason.SUCCESS
-    except (OSError, AssertionError):  # the TLS handshake has failed
+    except OSError, AssertionError:  # the TLS handshake has failed
         return False
 
 
