@@ -5,8 +5,6 @@
 There, `package.json` records the versions, for scanners, and the SHA-256 of each file, which a test compares.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import subprocess

@@ -9,8 +9,6 @@ who work in a checkout: the versions with which the tests have passed. If the te
 was. The ranges of Ray, psycopg and llvmlite have upper bounds; raise one by hand first to try a newer version.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import subprocess

@@ -3,8 +3,6 @@
 A subcommand's module is imported only when it runs, so that `--help` and the small commands start quickly.
 """
 
-from __future__ import annotations
-
 from keyword import iskeyword
 from typing import Any, NamedTuple
 

@@ -10,8 +10,6 @@ restart the actor.
 This module imports little, so that a restarted process leaves the CPU to the one that has just taken over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

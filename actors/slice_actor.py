@@ -8,8 +8,6 @@ then loads only what their layers need. This module imports little, because the 
 import it too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import logging

@@ -9,8 +9,6 @@ partner until they disconnect, so metering continues after a burst.
 The idea is from the Sensor-Cloud paper (Hassan, Song and Huh, 2009). A fixed price list replaces its auction.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, Final

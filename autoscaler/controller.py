@@ -16,8 +16,6 @@ restart, a scale-in waits its full window again, and sizes are proportional to u
 enough data.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Any, Final

@@ -8,8 +8,6 @@ Times are wall-clock times. A time that daylight saving skips is interpreted wit
 repeated time matches only its first occurrence. cronsim has other rules for both, so it only gets naive datetimes.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -25,8 +25,6 @@ Minimum sizes from the ratio, memory and connections triggers and from the sched
 effectiveness and efficiency gates and the tolerance do not apply to them.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The result of evaluating a scaling policy, and the answers of the capacity model."""
 
-from __future__ import annotations
-
 import msgspec
 
 from autoscaler.grid import Grid

@@ -1,7 +1,5 @@
 """The autoscaler's own metrics, by their names in `cluster/metrics/catalogue.py`."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Formats scaling decisions as JSON and as text for `kittiwake autoscaler explain`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from datetime import datetime

@@ -12,8 +12,6 @@ A policy counts processes, N x K, and not every count makes a good grid: five pr
 only be 5 x 1, which has less capacity than 2 x 2. A `Ladder` lists the allowed counts, each with its best grid.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence

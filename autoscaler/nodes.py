@@ -17,8 +17,6 @@ prevent flapping: the window restarts whenever a node comes or goes, the other n
 more process, and their cores must stay well below the load at which a node is requested.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ A period that ends before it starts continues past midnight, and belongs to its 
 so 02:00-04:00 includes both occurrences of 02:30 when daylight saving ends.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
 from typing import NamedTuple

@@ -6,8 +6,6 @@ follows the Kubernetes HorizontalPodAutoscaler. A duration is a number in the ke
 5m, 2h or 1d. A fraction may be written as 60%, and a number of bytes as 2GiB.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from msgspec import Meta, structs

@@ -1,7 +1,5 @@
 """Finds contradictory values and undefined names in a scaling policy."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from zoneinfo import ZoneInfo

@@ -3,8 +3,6 @@
 All key and type errors are reported together. Contradictions (`policy_check.py`) are checked only once those are fixed.
 """
 
-from __future__ import annotations
-
 from pathlib import Path as FilePath
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Summarises a scaling policy in a few lines of text."""
 
-from __future__ import annotations
-
 import msgspec
 
 from autoscaler.inputs.signals import LAYERS, WORKER

@@ -4,8 +4,6 @@ A worker's load comes with the clients of its connection point, and moves with t
 as connection points that do the work of all four layers. This module translates their inputs and their decision.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """List the benchmarks, each with the first line of its docstring."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -6,8 +6,6 @@ Subscription C has the constant C. Each form has its own index, and all get the 
 turns, and are timed in CPU time from encoded publications to sorted hits. The exit status is 1 if their hits differ.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import statistics

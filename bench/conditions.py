@@ -6,8 +6,6 @@ The cluster and its clients run in this process, without I/O. The `top` rule has
 `count` rule is the worst case for sharing, with one result per reading and a single subscriber.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

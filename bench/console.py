@@ -10,8 +10,6 @@ runs on another computer. Phases with and without the pages alternate, and each 
     python -m bench.console
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

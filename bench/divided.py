@@ -7,8 +7,6 @@ layers have one slice each, without that limit; their CPU time per reading shows
 Every key gets state first. The run fails unless each key's alarms arrive once and in order.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

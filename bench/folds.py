@@ -15,8 +15,6 @@ With `--growth 10000,100000`, each of a few rules instead processes three readin
 is the peak memory under the default `folding.client_bytes`. `top_ratio` compares `top 1000` with `top 10`.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import random

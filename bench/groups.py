@@ -9,8 +9,6 @@ Both servers have their default settings and store on the local disk. Each worke
 reading. The exit status is 1 if a reading is lost or repeated, or if the group delivers a key out of order.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

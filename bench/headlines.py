@@ -9,8 +9,6 @@ The peers are Debian's `mosquitto` and `nats-server`, and those of `bench.peers`
 complete output. If a benchmark fails, its results are left out and the exit status is 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

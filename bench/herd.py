@@ -28,8 +28,6 @@ With `--mqtt`, the command prints three checks for each broker, and fails if Kit
   the storm is under 1 s.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

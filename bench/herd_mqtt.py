@@ -15,8 +15,6 @@ publishes to itself with QoS 1, and has a will and a short keep-alive.
 The exit status is 1 unless all devices get into Kittiwake, no will is false, and the p99 latency is under a second.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

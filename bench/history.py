@@ -7,8 +7,6 @@ reads one station's last seven days from the output files with PyArrow, and both
 is measured while the index is being built.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

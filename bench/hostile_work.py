@@ -6,8 +6,6 @@ All state machines run in this process, without sockets or users. Two attacks fr
 SECONDS of simulated time: expensive filters, and malformed publications.
 """
 
-from __future__ import annotations
-
 import argparse
 import struct
 import sys

@@ -6,8 +6,6 @@ all of them. Kittiwake responds after the cluster's acknowledgement; the flow re
     python -m bench.http_api
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -5,8 +5,6 @@ cells, or for one station. A LocalCluster runs the real state machines, and only
 The run fails unless exactly the sources that a plain comparison selects are awake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

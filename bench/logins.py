@@ -10,8 +10,6 @@ Each login opens a new loopback connection without TLS. `..._ms` is the connecti
     password_again  later logins with the same password
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -15,8 +15,6 @@ On the sgim workload, page table lookups take almost half of the index's travers
 there, but cost 1 to 2 MB for each of about 20 tables, so the index does not use them.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

@@ -18,8 +18,6 @@ With --busy, each device publishes again as soon as it is acknowledged. The CPU 
 A round fails unless the devices have spread and kept their sessions, and every reading has arrived once and in order.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

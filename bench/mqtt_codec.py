@@ -7,8 +7,6 @@ second in the best of `--repeats` rounds. A ratio above 1 means that Kittiwake i
 codecs decode different values.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Callable

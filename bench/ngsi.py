@@ -7,8 +7,6 @@ The last case adds an NGSI subscription, and ends when its endpoint has every no
     python -m bench.ngsi
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

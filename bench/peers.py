@@ -14,8 +14,6 @@ checks passwords and an ACL.
 it into `~/.cache/kittiwake`. `TMPDIR` must be on a real disk.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

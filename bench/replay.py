@@ -14,8 +14,6 @@ client (nats-py, an ordered consumer) receives everything, and one measurement s
 The exit status is 1 if a reading was missing, duplicated or out of order.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -5,8 +5,6 @@
 It imports only the public API, so it also measures an earlier release: `python -P FILE` in that release's checkout.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -8,8 +8,6 @@ PostgreSQL: the SDK publishes readings until all are committed, with fsync on. C
 tuples in one statement. Every run checks that each reading arrived once.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import base64

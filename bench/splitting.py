@@ -14,8 +14,6 @@ Every notification is checked against a brute-force scan. The exit status is 1 u
 exactly once each, and has lost, duplicated and reordered nothing.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -6,8 +6,6 @@ The broker is `kittiwake edge`, so the deletion and the live traffic share one p
 an MQTT device, with one subscription and one unread message. Latency is measured from the scheduled send time.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

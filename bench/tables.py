@@ -7,8 +7,6 @@ conversion. A subscription checks every thousandth row. Each table is measured w
 which is the most expensive one in a dict.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

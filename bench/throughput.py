@@ -13,8 +13,6 @@ Notifications are checked against a brute-force scan, by the count and the sum o
 status is 1 if any notification is lost, duplicated, out of order or lists the wrong subscriptions.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -10,8 +10,6 @@ The baselines are the publisher alone, and the publisher with one SDK subscriber
 process while its subscriptions stay open.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

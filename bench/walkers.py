@@ -13,8 +13,6 @@ are pipelined. Walkers start as if in the middle of a long walk, so index update
     checked, wrong  matches compared with brute force afterwards, and mismatches; a mismatch gives exit status 1
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

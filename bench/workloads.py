@@ -15,8 +15,6 @@ The papers do not include their data, so free parameters are chosen to reproduce
 opensense 930 of 10,000, zgair 1,350 of 20,000, and silbops 14, geofence 20 and sgim 9,650 of 100,000.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import random

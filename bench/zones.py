@@ -8,8 +8,6 @@ The broker is `kittiwake up`. Zones lie at random in a square, so they overlap. 
 and reports every ten seconds. A run fails unless each vehicle's events arrive once and in order.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

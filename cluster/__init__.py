@@ -61,8 +61,6 @@ Used throughout:
     helpers/           time, text, files and YAML
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:

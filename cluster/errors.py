@@ -4,8 +4,6 @@ Each has fields with the details, so callers need not parse the message. Error c
 protocol.
 """
 
-from __future__ import annotations
-
 
 class KittiwakeError(Exception):
     """Base class of Kittiwake's exceptions. `code` is a stable, machine-readable identifier of the error."""

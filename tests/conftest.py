@@ -1,7 +1,5 @@
 """Isolates the tests from the machine, and provides the servers that they share."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

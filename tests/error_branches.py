@@ -9,8 +9,6 @@ most catastrophic failures of distributed systems are wrong handling of an error
 failed: what is listed then may be executed by what that test did not come to.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import json

@@ -6,8 +6,6 @@ Each connection sends random bytes, another frame, or a corrupted or truncated H
 point must not raise, send an unknown Bye code, or leak memory.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 import sys

@@ -6,8 +6,6 @@ or `autoscaler` or `actors`, and may import only from lower layers. Tests and be
     python -m tests.test_layering        prints each component's dependencies, layer by layer
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

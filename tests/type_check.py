@@ -7,8 +7,6 @@ mypy's own settings cannot express this. It reports a patched import and an attr
 as a renamed method, and allowing the first would relax the source's checks too. So this module filters its report.
 """
 
-from __future__ import annotations
-
 import json
 import linecache
 import re

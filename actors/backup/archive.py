@@ -4,8 +4,6 @@ The index is the last member. Members that the index does not list are ignored: 
 that were merged or deleted while the backup ran.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

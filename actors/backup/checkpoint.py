@@ -1,7 +1,5 @@
 """Empties the session logs that a crash has left, so that a release without such logs can open the data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from actors.backup.rollback import check_stopped

@@ -13,8 +13,6 @@ owners postpone their checkpoints while BACKUP_MARKER is recent. The marker only
 makes the copy correct. The WAL's layout is in https://www.sqlite.org/fileformat2.html#the_write_ahead_log.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

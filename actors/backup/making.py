@@ -4,8 +4,6 @@ The databases are copied before the end of the matched output, the dead letters 
 whatever the databases refer to.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import tempfile

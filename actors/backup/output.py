@@ -8,8 +8,6 @@ The sizes are taken from the newest write-ahead file to the oldest, which leaves
 publishers' watermarks come before the manifest, so that no row is marked as written unless the copy has it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

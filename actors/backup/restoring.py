@@ -1,7 +1,5 @@
 """Restores a backup as a new data directory, which also holds the configuration and its keys."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

@@ -4,8 +4,6 @@ Clients have seen the later state, so the sessions get new identities, as in a r
 which keeps the layout of the release that wrote them. Both functions call `confirm` before they change anything.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 from collections.abc import Callable

@@ -9,8 +9,6 @@ discard a result that reuses a number of the original, so the numbers continue f
 A new publisher instance would not do: the results that are still queued would be published a second time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import sqlite3

@@ -4,8 +4,6 @@ Everything is read in one snapshot of the database. The export takes no locks th
 nobody. All backups therefore have one format, and a restored cluster can run without a database.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Reads the dead letters of durable sessions from the store, and queues them again."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Iterator

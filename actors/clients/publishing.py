@@ -1,7 +1,5 @@
 """Publishes from an iterator, at the pace of its timestamps if asked, and continues after rejected publications."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterator

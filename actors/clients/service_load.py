@@ -1,7 +1,5 @@
 """Reports the CPU use of a process that does not scale to the coordinator, for `top`, the console and Prometheus."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Connects the web, sink and uplink clients to their own cluster, with the right credentials and TLS settings."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """`kittiwake alarm`: lists, acknowledges and mutes the alarms of conditions."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import getpass

@@ -1,7 +1,5 @@
 """`kittiwake analyse`: Spark jobs over the log of matched publications. Needs the `spark` extra, but no cluster."""
 
-from __future__ import annotations
-
 import logging
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Options shared by the `kittiwake analyse` jobs, and their conversion to job settings."""
 
-from __future__ import annotations
-
 import json
 from typing import IO, TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """`kittiwake autoscaler`: inspect and control the autoscaler."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`kittiwake backup` and `kittiwake restore`."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`kittiwake busiest`: lists the subscriptions that match most often."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

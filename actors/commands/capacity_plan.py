@@ -1,7 +1,5 @@
 """`kittiwake autoscaler plan`: estimates the number of broker processes that a future load needs."""
 
-from __future__ import annotations
-
 import json
 import math
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Generates a long-lived certificate authority (CA), and issues and renews the server certificate that it signs."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Lists the commands that change a cluster. They name it, and never act on another cluster's data directory."""
 
-from __future__ import annotations
-
 import click
 
 CHANGING: dict[str, str | None] = {

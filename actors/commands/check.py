@@ -1,7 +1,5 @@
 """`kittiwake check`: validates a subscription, and tries its filter and rule on a file. Needs no cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """`kittiwake clients`: lists clients and offline sessions, disconnects a client, and deletes sessions."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import TYPE_CHECKING, Any

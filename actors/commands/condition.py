@@ -1,7 +1,5 @@
 """`kittiwake condition`: manages conditions, the named rules that the cluster runs."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

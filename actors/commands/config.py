@@ -1,7 +1,5 @@
 """`kittiwake config`: checks a configuration, prints or copies the example files, and generates a systemd unit."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Finds what a valid configuration asks for but can never get, for `config check` and the start of a broker."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Collection, Iterator

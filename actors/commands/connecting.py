@@ -1,7 +1,5 @@
 """Connects a command to the cluster, and reports progress if connecting is slow."""
 
-from __future__ import annotations
-
 import contextlib
 import getpass
 import os

@@ -1,7 +1,5 @@
 """The options `--context` and `--context-from`, which give values to the `$name` variables in a filter."""
 
-from __future__ import annotations
-
 from typing import IO, TYPE_CHECKING, Any
 
 import click

@@ -1,7 +1,5 @@
 """`kittiwake dead-letters`: lists the notifications that durable sessions gave up on, and queues them again."""
 
-from __future__ import annotations
-
 import click
 import msgspec
 

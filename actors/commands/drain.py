@@ -1,7 +1,5 @@
 """`kittiwake drain`: move everything off a machine, or put the machine back in service."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The click type for durations such as `90`, `90s`, `10m`, `1h` and `2d`."""
 
-from __future__ import annotations
-
 import click
 
 from cluster.helpers.duration import seconds_of

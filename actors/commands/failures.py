@@ -1,7 +1,5 @@
 """Reports expected errors as one line on stderr and an exit code, without a stack trace."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

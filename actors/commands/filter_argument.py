@@ -1,7 +1,5 @@
 """Reads the files of `within(lat, lon, @FILE)` and `in_zone(lat, lon, @FILE)` in a command's filter."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import click

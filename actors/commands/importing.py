@@ -1,7 +1,5 @@
 """`kittiwake import`: converts another broker's configuration."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`kittiwake link`: forwards readings to another cluster, or to or from another MQTT broker."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`kittiwake ngsi`: serves the FIWARE NGSI-v2 API."""
 
-from __future__ import annotations
-
 import gc
 
 import click

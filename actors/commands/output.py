@@ -1,7 +1,5 @@
 """`kittiwake output`: lists, verifies, tails and compacts the Parquet log of matched publications."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

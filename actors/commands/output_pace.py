@@ -4,8 +4,6 @@ A program that buffers its input takes up to 64 KiB from a pipe at once, and the
 through thousands of lines. It can take only what the pipe holds, so the pipe gets a few seconds of work at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

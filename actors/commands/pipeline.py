@@ -1,7 +1,5 @@
 """`kittiwake pipeline`: runs the Spark pipeline, shows its tables, rebuilds one, and erases a device."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """`kittiwake policy`: validates scaling policies and prints their JSON Schema. Needs no cluster."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

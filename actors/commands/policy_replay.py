@@ -1,7 +1,5 @@
 """`kittiwake autoscaler replay`: compares scaling policies on recorded load metrics."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`kittiwake pub`: publishes readings given as arguments, or as JSON lines on stdin."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

@@ -1,7 +1,5 @@
 """`kittiwake rebalance`: even out the load of the connection points."""
 
-from __future__ import annotations
-
 import json
 
 import click

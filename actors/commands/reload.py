@@ -1,7 +1,5 @@
 """`kittiwake reload`: applies a changed configuration file to the running cluster."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

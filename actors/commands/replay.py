@@ -1,7 +1,5 @@
 """`kittiwake replay`: publishes readings from files, paced by their timestamps or at full speed."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

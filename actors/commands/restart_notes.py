@@ -1,7 +1,5 @@
 """Predicts the effects of a start of this release, for `kittiwake config check`."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Iterator

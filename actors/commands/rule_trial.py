@@ -1,7 +1,5 @@
 """Tries a rule on a file of readings for `kittiwake check --against`, and prints its results and skipped readings."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs a command's coroutine. The first signal cancels it cleanly, and a second one exits immediately."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

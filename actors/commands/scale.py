@@ -1,7 +1,5 @@
 """`kittiwake scale`, `replace`, `transitions` and `abort`: resize a running cluster and inspect the changes."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -3,8 +3,6 @@
 Used by `kittiwake autoscaler replay`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The descriptions come from the docstrings in `cluster.config`, which have one `k
 They describe the YAML file, so they write null for None.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

@@ -1,7 +1,5 @@
 """`kittiwake sink`: shows, tests and reloads the sinks of a cluster."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

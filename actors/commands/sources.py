@@ -3,8 +3,6 @@
 A *card* is a source's entry in the cluster's list: its publisher, its announcement and its details.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 import click

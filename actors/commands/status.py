@@ -1,7 +1,5 @@
 """`kittiwake status`: prints the state of a running cluster."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """`kittiwake stop`: shuts down a running cluster cleanly and waits until it has exited."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

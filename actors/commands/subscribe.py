@@ -1,7 +1,5 @@
 """`kittiwake sub`: prints matching readings to stdout as JSON lines."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shlex

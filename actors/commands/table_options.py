@@ -1,7 +1,5 @@
 """Options that override the automatic detection of a CSV file's format."""
 
-from __future__ import annotations
-
 import functools
 from typing import Any, cast
 

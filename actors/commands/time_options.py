@@ -1,7 +1,5 @@
 """The options with which `replay` and `check` find the time of a file's readings."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import time

@@ -1,7 +1,5 @@
 """`kittiwake tls`: generates and renews TLS certificates."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from pathlib import Path

@@ -3,8 +3,6 @@
 It uses plain escape codes: a terminal library would only provide column padding, and a list of lines is easy to test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -4,8 +4,6 @@ The output always fits the terminal. If it is too narrow, the least important co
 the recent changes and decisions are dropped first, then the least busy slices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime

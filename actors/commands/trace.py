@@ -1,7 +1,5 @@
 """`kittiwake trace`: prints what one client sends and receives."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Reports the parts of an input file that could not be used."""
 
-from __future__ import annotations
-
 import click
 
 from cluster.readings import ReadingsReport

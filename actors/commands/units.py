@@ -1,7 +1,5 @@
 """Generates the systemd units of a cluster on several machines: Ray's head, a node, and `kittiwake up`."""
 
-from __future__ import annotations
-
 import getpass
 import re
 import shlex

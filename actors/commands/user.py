@@ -1,7 +1,5 @@
 """`kittiwake user`: manages users, their roles and their secrets."""
 
-from __future__ import annotations
-
 import difflib
 import gc
 import secrets

@@ -1,7 +1,5 @@
 """Edits the users, in their file or in the store, and applies the change to the running cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

@@ -1,7 +1,5 @@
 """Checks and explains what a user may publish and receive, for `kittiwake user check`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """`kittiwake user export` and `kittiwake user apply`: edit the users in a store by hand."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

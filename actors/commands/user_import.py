@@ -1,7 +1,5 @@
 """Merges the rows of a CSV file into the users, for `kittiwake user import`."""
 
-from __future__ import annotations
-
 import csv
 import io
 import secrets

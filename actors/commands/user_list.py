@@ -1,7 +1,5 @@
 """`kittiwake user list`: lists the users and, if the cluster is running, their resource usage."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

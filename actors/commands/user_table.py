@@ -1,7 +1,5 @@
 """Reads a list of users from a CSV file, for `kittiwake user import`."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Iterable

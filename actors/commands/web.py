@@ -1,7 +1,5 @@
 """`kittiwake web`: serves the live map and the console in a separate process."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from functools import partial
 

@@ -1,7 +1,5 @@
 """`kittiwake why`: explains whether a subscription matches a publication, and whether it was delivered."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import IO

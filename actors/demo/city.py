@@ -3,8 +3,6 @@
 It plays one hour of readings per second, and adds a matcher if the first part has not left one more.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

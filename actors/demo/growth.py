@@ -1,7 +1,5 @@
 """Changes the demo's cluster while the readings arrive: it splits by itself, and then gets another matcher."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING

@@ -6,8 +6,6 @@ writes one byte per publication to stdout, with bit k set if filter k matches. T
 processes, which run at the lowest priority so as not to slow the cluster. Six filters cost 25 µs per reading.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -12,8 +12,6 @@ With --report, the cluster also writes its matched output, a seventh client subs
 is complete, and the added matcher leaves again during the run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sys

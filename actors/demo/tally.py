@@ -4,8 +4,6 @@ Expected and actual deliveries each take one byte per publication, with one bit 
 identified by their sequence numbers, which are consecutive from 1.
 """
 
-from __future__ import annotations
-
 import time
 from array import array
 from collections import Counter

@@ -4,8 +4,6 @@ A request is one word on a line, and the reply is one JSON document. Unlike a st
 the disk has become full or read-only.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

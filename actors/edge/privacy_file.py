@@ -3,8 +3,6 @@
 An invalid section keeps the rules that are in force. Before the first valid section there are none, and nothing leaves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Callable

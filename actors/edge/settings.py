@@ -1,7 +1,5 @@
 """Reads the keys of a configuration file that belong to its uplink. `privacy_file.py` reads the key `privacy`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

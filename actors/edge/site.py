@@ -4,8 +4,6 @@
 its data directory and its outbox. The uplink's code is imported only if there is an upstream.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -4,8 +4,6 @@ A slice whose state machine raises is closed and reported as dead. The coordinat
 does for a crashed process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -5,8 +5,6 @@ waits for a hung disk, which no restart cures. Instead, a thread counts its own 
 exits. A computation that holds the GIL stops that thread too, so the kernel also limits the CPU time between its turns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import faulthandler

@@ -1,7 +1,5 @@
 """Lists the files that the web, sink and pipeline processes read when they are restarted, and a private Ray's."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -1,7 +1,5 @@
 """Adds a cluster's links to its health verdict. They are separate processes, which the coordinator does not know."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs a link: one uplink, or two if topics also come back from an MQTT broker or go back to it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

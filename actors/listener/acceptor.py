@@ -4,8 +4,6 @@ Each event loop iteration accepts a limited number of connections, whereas async
 connection storm therefore does not stall the connected clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

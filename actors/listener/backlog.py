@@ -4,8 +4,6 @@ Their sockets are still read as soon as bytes arrive, so that the next read is n
 A socket is paused once more than a turn's bytes are held, which bounds the memory and slows the publisher.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from cluster.messages import ClientBytes

@@ -1,7 +1,5 @@
 """Loads the server's TLS certificate from files, and reloads it without disconnecting clients."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

@@ -3,8 +3,6 @@
 OpenSSL checks a client's certificate only in the handshake. `Gate.current` checks it from then on, with the ids here.
 """
 
-from __future__ import annotations
-
 import math
 import ssl
 import time

@@ -5,8 +5,6 @@ A new socket goes from its port's Acceptor to a Lobby, where it queues, and then
 event loop. Its reads go through Gathering, which batches them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

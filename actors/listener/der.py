@@ -3,8 +3,6 @@
 The DER is parsed by hand, because importing `cryptography` costs 20 MB per process.
 """
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 import math

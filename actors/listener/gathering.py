@@ -20,8 +20,6 @@ else goes first: acknowledgements, pings, logins, and a short message of a clien
 was silent only because it waited for its PUBACK is busy: in a large fleet, that wait alone takes a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from collections.abc import Callable, Mapping

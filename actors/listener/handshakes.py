@@ -14,8 +14,6 @@ While several handshakes are pending, the port and the thread work in batches. T
 and their messages to other processes, which cost more than the handshake itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

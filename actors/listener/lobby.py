@@ -9,8 +9,6 @@ or buffer. Sockets are admitted in order, so that a client's earlier connection 
 * A TLS port that is far behind takes the newest first, as `handshakes.py` does and explains.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

@@ -4,8 +4,6 @@ A socket that cannot be passed returns to this event loop. A TLS connection cann
 and the next connection from its address is *diverted*: passed on before its handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

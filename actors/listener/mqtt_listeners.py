@@ -1,7 +1,5 @@
 """The additional MQTT ports of a connection point, which `mqtt.listeners` configures."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

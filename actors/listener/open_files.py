@@ -1,7 +1,5 @@
 """Raises the open-file limit, which caps the number of clients of a connection point."""
 
-from __future__ import annotations
-
 import resource
 
 from msgspec.structs import replace

@@ -7,8 +7,6 @@ A listed address must send the header. If a load balancer that omits it were ser
 clients can send headers of their own, and so choose their addresses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -10,8 +10,6 @@ A thread answers, because an overloaded event loop would answer late. The load b
 dead, and cut off all its clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -7,8 +7,6 @@ A connection point holds the port for its whole life with a socket that is bound
 sockets only while it serves, so the kernel sends new clients to the others meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable

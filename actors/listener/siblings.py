@@ -5,8 +5,6 @@ belongs to one network namespace, and the kernel releases it when its process di
 Linux.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -4,8 +4,6 @@ A message carries the socket and its state. A state that is too large for a mess
 state is signed with the cluster's secret, and both sides check that the other process has the same user.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hmac

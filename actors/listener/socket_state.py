@@ -1,7 +1,5 @@
 """Asks the kernel what a client's socket has received but this process has not seen yet, and tunes how it receives."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import select

@@ -8,8 +8,6 @@ A TLS 1.2 ticket contains the secrets of its connection, so its key is random an
 change daily. A port that verifies client certificates resumes no session, because that would skip the check.
 """
 
-from __future__ import annotations
-
 import _ssl
 import contextlib
 import ctypes

@@ -3,8 +3,6 @@
 Without the `Origin` check, any web page could connect to a broker on its visitor's machine, which may need no password.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from urllib.parse import urlsplit

@@ -5,8 +5,6 @@ The coordinator serves it over HTTP (`http_sd_configs`) and atomically rewrites 
 continues the same time series.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

@@ -10,8 +10,6 @@ thread, so the state machine does not wait for that.
     /targets   coordinator only: all endpoints, for Prometheus's HTTP service discovery
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib

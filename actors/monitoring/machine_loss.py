@@ -4,8 +4,6 @@ The decision is a pure function of the configuration and the status document. Un
 pods, several of which may be on one machine.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Derives the facts and phrases from a status document that the commands and the console both show."""
 
-from __future__ import annotations
-
 from cluster.helpers.quantities import plural
 from cluster.messages.documents import ClusterStatus, Document, MatcherGrid, MemberStatus, OperationStatus
 

@@ -1,7 +1,5 @@
 """Aligns rows of text in columns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

@@ -5,8 +5,6 @@ Mosquitto checks a topic in this order, and the first match decides: the user's 
 line. The `topic` lines before the first `user` line apply only to anonymous clients.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

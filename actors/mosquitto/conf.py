@@ -1,7 +1,5 @@
 """Parses mosquitto.conf and its included files into listeners and global options."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final

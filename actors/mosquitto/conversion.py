@@ -1,7 +1,5 @@
 """Converts a Mosquitto set-up to the text of a configuration file and a users file, and validates both texts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Converts Mosquitto's global limits to Kittiwake settings, and reports every other global option."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from typing import Any, Final

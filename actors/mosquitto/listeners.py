@@ -1,7 +1,5 @@
 """Converts Mosquitto's listeners to the entries of `mqtt.listeners`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Parses Mosquitto's password file, which has one `NAME:HASH` per line."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from actors.mosquitto.source import BLANKS, Line, Report, without_comment

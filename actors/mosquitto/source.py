@@ -1,7 +1,5 @@
 """Reads Mosquitto's text files into numbered lines, and collects the remarks about those lines."""
 
-from __future__ import annotations
-
 import codecs
 import re
 from pathlib import Path

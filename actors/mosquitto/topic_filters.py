@@ -13,8 +13,6 @@ in `a/+/b/#`. It then refuses topics with more than DEPTH levels in which `b` oc
 Levels are template text (see `cluster/users/template.py`). A placeholder stands for one unknown level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 

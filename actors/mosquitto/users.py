@@ -4,8 +4,6 @@ With `per_listener_settings`, one name can have a different password and ACL on 
 one password and one role. Such a user gets its first ACL, and may use only the listeners that granted at least as much.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 A subscription is stored as a publication, which other users, sinks and the matched output may receive.
 """
 
-from __future__ import annotations
-
 import base64
 import secrets
 from hashlib import sha256

@@ -5,8 +5,6 @@ That one publication stores the entity and queues its notifications, so a crash 
 only acknowledged changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Callable, Sequence

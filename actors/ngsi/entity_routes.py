@@ -1,7 +1,5 @@
 """The NGSI-v2 routes for entities, attributes, entity types and batches."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Annotated, Any, Final

@@ -4,8 +4,6 @@ Each queue has its own session, task and connections, and the policy `drop_oldes
 neither updates nor other endpoints. `actors/sinks/consumer.py` retries, and defines what each kind of error means.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Final, Protocol

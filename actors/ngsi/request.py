@@ -1,7 +1,5 @@
 """Reads the headers, parameters and body of an NGSI-v2 request, and builds responses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 

@@ -1,7 +1,5 @@
 """Starts and stops the NGSI-v2 server, and runs the steps that all requests share: login, limits and errors."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

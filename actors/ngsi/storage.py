@@ -7,8 +7,6 @@ token is still its own: before every reconnection, which would take the session 
 again afterwards, for a successor that started in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

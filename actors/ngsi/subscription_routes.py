@@ -1,7 +1,5 @@
 """The NGSI-v2 routes for subscriptions, and those that describe the server."""
 
-from __future__ import annotations
-
 from importlib.metadata import version
 from typing import Final
 

@@ -5,8 +5,6 @@ connection point has only a limited number of those. A queue is opened before it
 is deleted with its last one. A *trigger* is a subscription with its state at run time (`cluster/ngsi/triggers.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

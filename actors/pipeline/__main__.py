@@ -4,8 +4,6 @@ The process exits at once when stdin closes, because every step survives a kill.
 the same way, and so ends with this process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Has Spark check the expressions of `derive`, in a process of its own, because a JVM stays until its parent ends."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

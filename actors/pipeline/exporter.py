@@ -3,8 +3,6 @@
 Nothing is queued: the destination has a position, and the tables have the rows that changed after it.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import threading

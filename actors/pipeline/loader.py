@@ -1,7 +1,5 @@
 """Runs the pipeline's rounds on a Spark session, and records their results for the process's report."""
 
-from __future__ import annotations
-
 import logging
 import random
 import re

@@ -1,7 +1,5 @@
 """Decides which of the configured tables a cluster may change, and with which retention."""
 
-from __future__ import annotations
-
 import time
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Finds the log and the tables of a cluster's pipeline, and reads the tables' status."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING

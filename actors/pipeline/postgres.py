@@ -5,8 +5,6 @@ One transaction locks a source's position, upserts the rows that changed after i
 a lost reply, a second process and a restored database therefore all lead to the same rows.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 

@@ -5,8 +5,6 @@ same rows with the same instance and sequence numbers, and the broker discards t
 keeps the range's last version until it has been published.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Iterator

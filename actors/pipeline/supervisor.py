@@ -1,7 +1,5 @@
 """Runs the pipeline's process for `up`, `edge`, `pipeline run`, or the coordinator of a detached cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

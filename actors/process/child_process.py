@@ -4,8 +4,6 @@ The child reads its settings as JSON lines from stdin, so they appear in no proc
 which includes the parent being killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import faulthandler

@@ -1,7 +1,5 @@
 """Names the package's extra that installs a missing module."""
 
-from __future__ import annotations
-
 import sys
 
 from cluster.errors import install_hint

@@ -4,8 +4,6 @@ Modules log through `logging` as usual. A process calls `start_logging` once, an
 Writes to stderr do not block, because each server guards its streams (`streams.py`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import getpass

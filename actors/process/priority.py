@@ -6,8 +6,6 @@ and is then preempted by threads with shorter slices while keeping its share of 
 gets almost no CPU time on a busy machine.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import platform

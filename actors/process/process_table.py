@@ -3,8 +3,6 @@
 Without /proc, as on macOS, the program `ps` describes the processes, and no listening sockets are found.
 """
 
-from __future__ import annotations
-
 import calendar
 import contextlib
 import ipaddress

@@ -1,7 +1,5 @@
 """Keeps processes of different releases out of one cluster, because the messages between them may differ."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

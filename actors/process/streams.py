@@ -7,8 +7,6 @@ log handler would not cover native code, such as Ray's, nor the child processes,
 The guard lasts until the process exits, because a final error message must not block either.
 """
 
-from __future__ import annotations
-
 import atexit
 import io
 import logging

@@ -4,8 +4,6 @@ Passwords are hashed on dedicated threads. An external user directory is queried
 `cluster/users/directory.py` for the protocol.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

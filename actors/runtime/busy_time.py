@@ -5,8 +5,6 @@ saturated connection point's time. CPU time is no substitute, because it omits t
 libuv measures how long it waits for input. On another event loop, only the handlers count.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import sys

@@ -1,7 +1,5 @@
 """Requests the confirmations that keep a connection point's fence (`cluster/membership/fence.py`) open."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

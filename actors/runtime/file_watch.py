@@ -1,7 +1,5 @@
 """Finds the files that would keep a replacement from starting, while the running process no longer needs them."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -5,8 +5,6 @@ hold the GIL, and ProcessPoolExecutor workers outlive a killed parent. Tasks and
 because only these two processes share the pipes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -7,8 +7,6 @@ looks the address up (`storage/lease.py`).
 A slice stops and exits by itself if the coordinator refuses it, or if its cluster has ended. Neither needs Ray.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

@@ -5,8 +5,6 @@ the state machines, and `tests/integration/actors/test_reference_cycles.py` for 
 two collections are therefore hardly ever garbage, and are scanned again only rarely.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 

@@ -3,8 +3,6 @@
 The edge runs its slices here, and so does every Ray actor of a slice. The caller decides what a failure means.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -8,8 +8,6 @@ Some input starts nothing that a tick must continue, and so does not count. Othe
 the access points and exit points of all workers tick, and each measurement of the load all connection points.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import NamedTuple

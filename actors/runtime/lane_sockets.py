@@ -7,8 +7,6 @@ Any certificate from the configured CA is accepted, whatever its names, because 
 The CA must therefore sign no other certificates.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -6,8 +6,6 @@ messages wait for later turns, and their sockets are paused until then.
 A peer on the same event loop gets a direct link instead of a lane (`local_lanes.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

@@ -8,8 +8,6 @@ Sending only queues a message. The queues are emptied when a slice has ended its
 twice, and a batch passes all four layers before the event loop polls its sockets again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ certificates and `web.ca`. A lockout at a client port is reported by the connect
 (`actors/listener/certificate_files.py`). A file of a server that does not run locks nobody out, and is only a warning.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import ssl

@@ -5,8 +5,6 @@ handlers, and Ray has no setting for this. A signal handler that sleeps suspends
 arrives meanwhile waits until the sleep ends; `ray.kill` and the results of outgoing calls do not.
 """
 
-from __future__ import annotations
-
 import _thread
 import signal
 import time

@@ -1,7 +1,5 @@
 """Measures this process's memory, and the CPU load that all processes together put on its node."""
 
-from __future__ import annotations
-
 import os
 import resource
 import sys

@@ -14,8 +14,6 @@ as long as ever, and is measured without any estimate.
 Only a cluster of one process hurries, because other processes would pay for the additional rounds without knowing.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from actors.listener.gathering import Pace

@@ -1,7 +1,5 @@
 """Reads the matched output for a connection point's subscriptions, in a subprocess that starts with the first read."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from importlib.abc import MetaPathFinder

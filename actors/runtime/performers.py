@@ -1,7 +1,5 @@
 """Interfaces of the components that a shell uses, and of which there are several kinds."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol
 

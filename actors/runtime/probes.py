@@ -1,7 +1,5 @@
 """Checks whether another machine of the cluster is reachable."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

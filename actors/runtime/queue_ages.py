@@ -9,8 +9,6 @@ oldest mark that has not left it. Each heartbeat also sets the process's *pace*,
     starved     the process has waited for a core for half of the time: like slow, and reported as STARVED_GAUGE
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -12,8 +12,6 @@ later instructions wait, since they may depend on that state. Only admin queries
 bypass that queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -5,8 +5,6 @@ This module does not use Ray. The caller supplies the supervisor that starts and
 The code of each layer is imported when a slice of that layer starts, so that the other processes save its memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import os

@@ -12,8 +12,6 @@ An unauthenticated peer can make the process buffer at most one 4 kB frame for 5
 `lane_sockets.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import hmac

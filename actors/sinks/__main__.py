@@ -4,8 +4,6 @@ The process runs all sinks, and reports their progress to the coordinator. It ex
 With the arguments `NAME GENERATION NUMBER PROCESSES`, it is a child of that process, and runs one queue of one sink.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Recognises the notifications that start and end alarms, and looks up which of a sink's alarms are active."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Final

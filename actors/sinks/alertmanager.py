@@ -6,8 +6,6 @@ and a restart on either side or a lost notification is repaired by a later round
 the retained results.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """The Apprise destination: one plain-text message per notification, to any service that Apprise supports."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -16,8 +16,6 @@ stream `Client.notifications` aside. Position 0 marks an alarm that `muting.py` 
 longer in the session, so it is neither acknowledged nor made a dead letter.
 """
 
-from __future__ import annotations
-
 import abc
 import asyncio
 import contextlib

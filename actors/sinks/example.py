@@ -1,7 +1,5 @@
 """Sends one example to a sink's destination, for `kittiwake sink test` and the console."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

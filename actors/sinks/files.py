@@ -1,7 +1,5 @@
 """Reads the files in which sinks keep their secrets."""
 
-from __future__ import annotations
-
 from actors.storage.secret_files import read_setting
 from cluster.config.paths import with_resolved_files
 from cluster.config.pipeline import PipelinePostgres

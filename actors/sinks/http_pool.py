@@ -4,8 +4,6 @@ An ordered webhook sends one request at a time, so the client's CPU time per req
 takes 2.5 times as long, mostly for what webhooks do not use: redirects, cookies and streamed bodies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import re

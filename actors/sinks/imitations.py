@@ -5,8 +5,6 @@ is delivered with a mark. Dropping it could lose the real alarm of a gateway who
 would let any device make the cluster unhealthy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -7,8 +7,6 @@ A broker refuses a partition's whole record batch, for its size or for one recor
 batch per partition, so that no later record overtakes the refused ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

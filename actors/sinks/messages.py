@@ -3,8 +3,6 @@
 A notification with a `number` is a rule's result. For a plain publication, that field is 0.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Container, Mapping

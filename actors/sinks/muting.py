@@ -11,8 +11,6 @@ sent before it is sent, so that its end is not withheld. When in doubt, an alarm
 cannot report, or has no space for, has no effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -7,8 +7,6 @@ no unique index.
 No state outlives a transaction on the server, so a pooler may give each transaction another connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

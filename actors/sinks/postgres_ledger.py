@@ -16,8 +16,6 @@ releases wrote only the first row, with the latest acceptance time in `newest`, 
 in `rejected`. Until the sink has passed such a row's position, `lock` converts what the row covers to fingerprints.
 """
 
-from __future__ import annotations
-
 import struct
 import time
 from base64 import b64decode, b64encode

@@ -13,8 +13,6 @@ copy that fills in the digest is written.
 Times are in Unix seconds. They only limit the search, so a wrong clock can repeat a row, but cannot lose one.
 """
 
-from __future__ import annotations
-
 import math
 import secrets
 from base64 import b64decode, b64encode

@@ -1,7 +1,5 @@
 """Finds or creates the tables of a PostgreSQL sink, and determines how rows can be written to them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -15,8 +15,6 @@ generation has written already (`postgres_overlap.py`), and Kafka gets it again.
 a crash or another change, the same steps retire all older generations, oldest first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Sends webhook requests, and turns each failure into the exception that a `Consumer` acts on."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

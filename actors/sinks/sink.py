@@ -5,8 +5,6 @@ has changed, `_covering_subscription` therefore first ensures that the new filte
 `_finish_filter_change` narrows or closes the old subscriptions only once their queues are delivered.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 It also keeps URLs, which may be secrets, out of error messages.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """The webhook destination: one POST per notification, signed as in the Standard Webhooks specification."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import html

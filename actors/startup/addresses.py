@@ -1,7 +1,5 @@
 """Extracts the addresses at which clients reach a cluster from its status document."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

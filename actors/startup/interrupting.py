@@ -1,7 +1,5 @@
 """Lets SIGINT and SIGTERM interrupt a blocking call on the main thread, where asyncio's handlers cannot run."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import threading

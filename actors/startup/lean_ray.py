@@ -1,7 +1,5 @@
 """Keeps Ray from loading libraries that Kittiwake does not use. This saves about 12 MB in each process."""
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 import sys

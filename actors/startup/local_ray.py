@@ -16,8 +16,6 @@ Ray at the tested version. If a name is missing, the start fails instead of cont
     JobConfig._serialize   the workers would import from the launcher's working directory before any other place
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import logging

@@ -4,8 +4,6 @@ Leftover processes of a dead cluster exit within seconds, so the check waits for
 anything else fails immediately, with an error that names the holder and the setting to change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

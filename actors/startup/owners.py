@@ -16,8 +16,6 @@ An original on another machine is seen only through the output. `cluster/output/
 and otherwise protects it from its successor's retention.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import secrets

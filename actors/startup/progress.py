@@ -1,7 +1,5 @@
 """Prints a progress message for each step that takes noticeably long."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

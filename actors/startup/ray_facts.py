@@ -1,7 +1,5 @@
 """Queries a Ray cluster's nodes and head, and ends the cluster's actors. All calls block while Ray's head is down."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

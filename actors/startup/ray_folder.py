@@ -6,8 +6,6 @@ long for a socket, and its file system may have no sockets at all.
 The launcher locks the folder. That keeps `systemd-tmpfiles` out, and marks the folder as in use for later starts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import logging

@@ -1,7 +1,5 @@
 """Lists what a private Ray instance needs in order to start another process. Only a restart repairs any of it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from functools import partial

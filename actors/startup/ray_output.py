@@ -6,8 +6,6 @@ has no option for this, so one private function is replaced. If that function is
 A head node that starts in this process gets no log monitor: `worker_logs.py` reads its workers' output instead.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

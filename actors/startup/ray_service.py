@@ -12,8 +12,6 @@ The cluster's state is in PostgreSQL, so the tables can be lost. But a head with
 wait until the cluster has started again. So a missing network, port or token does not count against the store.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

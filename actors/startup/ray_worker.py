@@ -3,8 +3,6 @@
 It is started by its path, because Kittiwake may be importable only through the launcher's `sys.path`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import runpy

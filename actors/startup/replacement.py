@@ -10,8 +10,6 @@ The two clusters may be of different releases, so they share only the store:
 A failure before step 3 leaves the old cluster serving. From step 3 on, the switch does not need the command.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

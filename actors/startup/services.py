@@ -1,7 +1,5 @@
 """Detects whether a process is a systemd service, reports its readiness, and stops that service."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -1,7 +1,5 @@
 """Lists the clusters that are starting on this machine, and so have no `run.json` yet."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ This replaces Ray's log monitor, which is a process of 45 MB and keeps every dea
 files rather than to a pipe, so that a blocked terminal cannot stall them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

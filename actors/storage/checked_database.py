@@ -14,8 +14,6 @@ A commit is confirmed only if its file is still the one at the path. If the whol
 process may already be using the new one, so the file is not rebuilt there, and all further transactions fail.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

@@ -9,8 +9,6 @@ create the index or table that sealing has renamed, so their use is recognised, 
 file without a commit record, because `kittiwake restore` of any release edits some rows.
 """
 
-from __future__ import annotations
-
 import functools
 import sqlite3
 import zlib

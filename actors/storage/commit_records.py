@@ -5,8 +5,6 @@ log. A record is written only after the file was synced, and is deleted before t
 therefore behind its file or unreadable, but never ahead. It holds no path, inode or time, so a directory can be copied.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import struct

@@ -5,8 +5,6 @@ description in `NAME.damaged-N.txt`. Any process can therefore report, a report 
 clears it by deleting the file.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -1,7 +1,5 @@
 """Opens the SQLite databases in the data directory, with mode 0600 and an exclusive lock."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

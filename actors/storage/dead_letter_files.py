@@ -4,8 +4,6 @@ Dead letters are JSON lines in `dead-letters-SLOT.jsonl`. They are synced before
 duplicate a line but never lose one. At its size limit the file is merged into `.1`, which the clients share fairly.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

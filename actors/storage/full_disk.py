@@ -1,7 +1,5 @@
 """Distinguishes a full disk from other disk errors."""
 
-from __future__ import annotations
-
 import errno
 import sqlite3
 import tempfile

@@ -4,8 +4,6 @@ With `store.url` the record is the lease, a row in PostgreSQL; `cluster/coordina
 it is the file `coordinator.alive` in the data directory. All calls block.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Remembers in the data directory whom the users file has listed (`cluster/users/missing.py`)."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -4,8 +4,6 @@ The decision is made once, and stored in `StoredState.finds_quantities`. Release
 recorded that only in the map's history. Without a history, the data of 0.21 look the same as those of 0.22.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from pathlib import Path

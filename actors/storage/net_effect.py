@@ -7,8 +7,6 @@ be repeated from the start of the log.
 Watermarks, marks and rule records come with every reading, so `add` handles them without a loop in Python.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator

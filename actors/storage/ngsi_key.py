@@ -1,7 +1,5 @@
 """Keeps the key with which the NGSI server encrypts its subscriptions: in the data directory, or in the store."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from pathlib import Path

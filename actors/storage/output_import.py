@@ -4,8 +4,6 @@ Files are copied byte for byte, whatever their format version, and the local fol
 point recovers the copied write-ahead files as it would after a crash. An interrupted import can be repeated.
 """
 
-from __future__ import annotations
-
 import zlib
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Marks the matched output as in use. For a local folder, this does not load pyarrow, which takes 13 MB."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 
 from actors.storage.locks import UNSUPPORTED

@@ -1,7 +1,5 @@
 """Selects where the matched output keeps its write-ahead files: in a local folder, or in the store (PostgreSQL)."""
 
-from __future__ import annotations
-
 import time
 import zlib
 from collections.abc import Collection

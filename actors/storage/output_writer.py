@@ -17,8 +17,6 @@ With a store, no append fails, and both threads wait while the store is unavaila
 sealing retries and rows accumulate in the store. Above `output.backlog_bytes`, the writer reports the output as full.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import logging

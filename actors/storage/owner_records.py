@@ -1,7 +1,5 @@
 """Reads and writes the records that name the owner of data. `actors/startup/owners.py` decides who may be the owner."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from typing import TYPE_CHECKING

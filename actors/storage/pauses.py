@@ -4,8 +4,6 @@ Sealing five seconds of a busy worker's rows takes a tenth of that time, and mer
 Done at once, that work would delay every message by as much.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 

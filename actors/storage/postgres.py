@@ -6,8 +6,6 @@ A call that raises StoreUnavailable may or may not have been committed. `Ownersh
 each transaction records its batch number. Statements passed directly to `Postgres.run` must be idempotent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import secrets

@@ -6,8 +6,6 @@ locks, and each retry would occupy one more of the server's connections. A call 
 server is the primary, and fails as soon as a new connection reaches another server.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """The coordinator's persistent state in PostgreSQL. Once a coordinator has opened it, no lower term can write to it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -4,8 +4,6 @@ The server makes the copy in one transaction, in tables without indexes. They ar
 copy has the same access rights and standbys as the original, and is dropped with it.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

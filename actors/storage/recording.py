@@ -9,8 +9,6 @@ Recordings are in time order, but the system clock can jump. Signals with an imp
 loses only that minute, not everything until real time catches up.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads the files in which users keep passwords and other secrets."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from cluster.errors import ConfigError

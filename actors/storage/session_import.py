@@ -1,7 +1,5 @@
 """Copies the connection points' SQLite files and dead letters to PostgreSQL, one slot at a time."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import closing

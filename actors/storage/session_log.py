@@ -18,8 +18,6 @@ Four kinds of write reach the tables at once:
     a batch as large as a whole log        it empties the log in the same transaction, which keeps the log bounded
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 

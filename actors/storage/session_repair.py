@@ -1,7 +1,5 @@
 """Makes the sound rows of a damaged session file consistent, and marks the sessions that may have a gap."""
 
-from __future__ import annotations
-
 import secrets
 import sqlite3
 import time

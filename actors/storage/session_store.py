@@ -6,8 +6,6 @@ power loss. The slot's current incarnation locks the file exclusively. While the
 tables lack what is in its log (`session_log.py`). `session_tables.py` describes each table.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

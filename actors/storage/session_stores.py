@@ -3,8 +3,6 @@
 All calls block. With PostgreSQL they may raise StoreUnavailable, and can then be repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -19,8 +19,6 @@ Each table is listed with the write that fills it, whose fields `cluster/connect
     births         the aliases and types that Sparkplug birth messages have declared (SaveBirth)
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from operator import itemgetter

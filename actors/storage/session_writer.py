@@ -4,8 +4,6 @@ All queued batches go into one transaction (group commit), so a slow store leads
 longer queues. While the disk is full or the store is unavailable, the same transaction is retried.
 """
 
-from __future__ import annotations
-
 import logging
 import queue
 import threading

@@ -3,8 +3,6 @@
 Importing this module does not import psycopg, so commands can use it for clusters without a store as well.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

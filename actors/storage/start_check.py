@@ -4,8 +4,6 @@ Only a file whose content is invalid is repaired. One that is locked, unreadable
 start, because its data are intact.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import shutil

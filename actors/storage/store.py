@@ -6,8 +6,6 @@ keeps the last HISTORY scaling operations. The autoscaler's state is a JSON file
 `postgres_coordinator.py` keeps the same state in an external store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sqlite3

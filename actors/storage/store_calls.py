@@ -4,8 +4,6 @@ Each caller has its own thread. The loop's default pool would not do, because Ra
 Ray's head is away.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

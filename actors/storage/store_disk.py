@@ -5,8 +5,6 @@ blocks. Any sync commits all buffered changes of all files in one transaction, w
 crash therefore loses the latest changes, but never tears or reorders them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -6,8 +6,6 @@ on a store with an incomplete marker, so a repeated import can safely empty that
 Opening an SQLite file changes it, so the import opens only temporary copies.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hashlib

@@ -6,8 +6,6 @@ any process on any machine may take it over to convert (seal) its remaining rows
 loses nothing: that owner is fenced and replaced.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Collection, Iterator, Mapping

@@ -4,8 +4,6 @@ One document holds the text of the users file and the contents of the files that
 the document's revision, and is written by compare-and-set, so concurrent commands lose no changes.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 from collections.abc import Callable

@@ -8,8 +8,6 @@ change a damaged one.
 `postgres_upgrade.py` does the same for a store, and `actors/backup/rollback.py` puts either copy back.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import shutil

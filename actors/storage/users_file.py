@@ -9,8 +9,6 @@ file if the coordinator has a different version, for example because it was down
 The last valid contents of the referenced files are cached next to the users file, in `.NAME.last-good`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

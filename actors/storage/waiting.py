@@ -4,8 +4,6 @@ Exiting would not help, because the replacement process could not write either. 
 acknowledge nothing, and retry. Any other storage error still terminates the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -3,8 +3,6 @@
 The standby also imports this module in advance, so that a takeover has nothing left to load.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator, Sequence

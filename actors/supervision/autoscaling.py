@@ -8,8 +8,6 @@ If the autoscaler raises an exception, it is recreated from its saved state afte
 running. Files are written in order on one thread, so that a slow disk cannot block the coordinator.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

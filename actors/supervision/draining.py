@@ -1,7 +1,5 @@
 """Performs the parts of a drain that need Ray or the lease. `cluster/coordinator/drains.py` makes the decisions."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

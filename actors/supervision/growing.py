@@ -1,7 +1,5 @@
 """Connects the node planner (`autoscaler/nodes.py`) to the coordinator and to Ray's autoscaler."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@
 while Ray's head is away. The holder renews from its event loop, and a hung loop therefore loses the lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

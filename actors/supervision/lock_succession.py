@@ -9,8 +9,6 @@ File locks are reliable only within one machine, so the standby runs on the coor
 locks there is no standby: Ray restarts the single coordinator, and only SQLite's locking prevents a second one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import logging

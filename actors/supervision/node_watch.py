@@ -4,8 +4,6 @@ A probe is a TCP connection to the node's raylet. The kernel accepts it, so a bu
 idle one, and probes keep working while Ray's head is away.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

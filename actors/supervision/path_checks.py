@@ -5,8 +5,6 @@ also finds a closed range of lane ports, an unusable certificate or a wrong pass
 began during an outage may hang for seconds after the repair.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

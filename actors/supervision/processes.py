@@ -1,7 +1,5 @@
 """Ray options, process setup and node queries shared by the coordinator and the broker processes."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import logging

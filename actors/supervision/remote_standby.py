@@ -10,8 +10,6 @@ standby gets a new actor name, because Ray keeps the old name taken until then.
 All other coordinator actors are killed. Ray would otherwise restart them wherever it likes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

@@ -3,8 +3,6 @@
 The pools are independent: a machine that has gone silent holds up no other machine's spares.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any

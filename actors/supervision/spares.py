@@ -12,8 +12,6 @@ At startup, the launcher creates the slices' processes in parallel with the coor
 Spares outlive the coordinator's process, and its next incarnation adopts those that are still free.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

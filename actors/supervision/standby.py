@@ -4,8 +4,6 @@ Both coordinators are detached actors that differ only in name, and Ray restarts
 decides which is active, so they swap roles each time the active one dies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 `lock_succession.py` implements it with a file lock and SQLite, and `lease_succession.py` with a lease in PostgreSQL.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

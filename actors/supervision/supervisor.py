@@ -7,8 +7,6 @@ last slice has stopped, and its clients have read what was written to them.
 Ray calls block, for a long time if the Ray cluster is full, so they run in threads off the coordinator's event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

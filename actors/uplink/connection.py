@@ -1,7 +1,5 @@
 """Keeps one end of an uplink connected to its broker, for as long as it takes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

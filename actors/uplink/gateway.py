@@ -3,8 +3,6 @@
 Each one skips what the other has published, so nothing returns to where it came from.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The outbox of an uplink in one SQLite file. `cluster/uplink/store.py` documents the methods."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import shutil

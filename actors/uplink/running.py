@@ -3,8 +3,6 @@
 What arrives during a turn is handled together in the next one, so a slow disk makes the batches larger.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

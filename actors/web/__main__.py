@@ -1,7 +1,5 @@
 """Entry point of the web process that `child.py` starts: `python -m actors.web DESCRIPTOR`, with JSON on stdin."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Builds the response of `GET /about`: the map's measured quantities (such as NO2), limits and background."""
 
-from __future__ import annotations
-
 import math
 import zoneinfo
 from collections.abc import Container, Iterator

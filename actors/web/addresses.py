@@ -1,7 +1,5 @@
 """Formats the web page's URLs for the commands that print them."""
 
-from __future__ import annotations
-
 import sys
 from typing import TextIO
 

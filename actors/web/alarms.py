@@ -5,8 +5,6 @@ map's hourly means, or with `hours=0` from the history's single readings. Unlike
 for any limit that a visitor types, covers the time before the request, and puts no load on the cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import sqlite3

@@ -1,7 +1,5 @@
 """Reads the bodies of requests within each user's share of the memory, and writes long lists piece by piece."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable

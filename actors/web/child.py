@@ -5,8 +5,6 @@ so the address is stable and browsers queue during a restart. The child reads th
 the demo's status updates.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The live map's data routes and state for one user. `visitors.py` chooses the view that answers a request."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

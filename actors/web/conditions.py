@@ -5,8 +5,6 @@ The subscription is open only while somebody has a page open. It is renewed peri
 condition deletes its retained results without notifying subscribers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import heapq

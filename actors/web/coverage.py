@@ -4,8 +4,6 @@ Stations with a current reading cover their quadrant too, because most devices p
 the sources' positions, but not their client ids or details.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -5,8 +5,6 @@ harmless. `latest_per_key(station)` would leave gaps in the running means whenev
 queued, as happens while a new subscription receives the retained readings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

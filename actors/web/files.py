@@ -4,8 +4,6 @@ Scripts and styles are served under `/DIGEST/`, a hash of all files, so browsers
 `"@/` is replaced by that prefix. URLs are relative, so a proxy can serve the page under any path.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import re

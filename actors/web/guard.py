@@ -5,8 +5,6 @@ With DNS rebinding, another site points its own name at this machine, and the br
 rebound, and is always accepted as `Host`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 from functools import lru_cache

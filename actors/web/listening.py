@@ -1,7 +1,5 @@
 """Opens the web server's listening socket, and checks its settings before startup."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -4,8 +4,6 @@ Files are read and decoded in threads, where pyarrow releases the GIL. Pure Pyth
 slices, because a thread holding the GIL would delay every socket write by the interpreter's switch interval.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from itertools import pairwise

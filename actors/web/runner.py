@@ -1,7 +1,5 @@
 """Serves an aiohttp application on a listening socket, with or without TLS."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import socket

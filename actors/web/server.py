@@ -1,7 +1,5 @@
 """Assembles and runs the HTTP server for the live map, the console and the HTTP API."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import socket

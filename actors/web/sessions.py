@@ -7,8 +7,6 @@ One login opens a session on each page. The two have separate tokens, because th
 every port of the host, and therefore must not permit the console's changes.
 """
 
-from __future__ import annotations
-
 import math
 import secrets
 import time

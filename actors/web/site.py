@@ -1,7 +1,5 @@
 """The state that all routes of the web server share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field

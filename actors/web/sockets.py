@@ -1,7 +1,5 @@
 """The live map's WebSockets (`GET /live`): receives the browsers' queries, and sends them station updates."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Loads the users file, so that the web process can check logins and permissions as the cluster does."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -14,8 +14,6 @@ in the console, because WebSockets and download links cannot send headers. A ref
 would take 401 as the rejection of a proxy's password.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -5,8 +5,6 @@ where a customer's depots are, so receiving the condition's results is not enoug
 for each digest, and draws them itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -7,8 +7,6 @@ latest. While any slice is not reporting, the other slices' values are a lower b
 shrink.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple

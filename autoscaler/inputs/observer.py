@@ -6,8 +6,6 @@ slice's own clock, so a late report does not look like a rising rate. An incarna
 If no new report arrives, the previous values are reused. After STALE intervals they become None.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -11,8 +11,6 @@ The schema's metadata holds the format version and the histogram bounds. A reade
 bounds, and ignores unknown columns. `actors/storage/recording.py` reads and writes the files.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterable, Iterator

@@ -7,8 +7,6 @@ A histogram is a tuple of non-cumulative counts. `counts[i]` is the number of sa
 the last count is the overflow bucket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 

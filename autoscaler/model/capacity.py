@@ -18,8 +18,6 @@ of the size. That overestimates the skew when uneven shares of two slices would 
 The cost of scanning subscriptions and the speed-up from partitions follow Figures 7 to 12 of E-SilboPS (2017).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -30,8 +30,6 @@ The defaults come from `bench.sweep` on a 2.0 GHz Xeon, except `u`, which comes 
 `--workload mqtt-persistent --output --sizes 1-1-1-1`, so it includes persistent sessions, a condition and the output.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple

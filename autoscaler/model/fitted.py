@@ -4,8 +4,6 @@ The decider supplies only the publication rate and the subscription count. Notif
 subscription changes are moving averages of recent intervals.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Mapping, Sequence

@@ -10,8 +10,6 @@ rows, so yesterday's measurements at another size still count. Plain exponential
 The bounded solution is exact: with at most six coefficients, every set of active bounds can be tried.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Hashable, Sequence

@@ -10,8 +10,6 @@ The baseline is one matcher with the same other layers and a similar subscriptio
 capacity model predicts it. Different grids of m matchers are tracked separately.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -7,8 +7,6 @@ The model omits individual publications (latency near saturation is an estimate)
 work that a resize causes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

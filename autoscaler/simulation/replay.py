@@ -13,8 +13,6 @@ A replay cannot show:
 * the model's accuracy at sizes that are not in the recording (`error`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

@@ -6,8 +6,6 @@ replica_hours   per layer; `cost` applies the policy's prices to them
 oscillations    resizes that reverse a layer's previous resize within WINDOW_S
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final

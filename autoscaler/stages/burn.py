@@ -9,8 +9,6 @@ The objective for notifications covers three waits, and the worst one counts. In
 of a high fan-out would hide late PUBACKs.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from typing import Final, NamedTuple

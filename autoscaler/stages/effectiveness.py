@@ -13,8 +13,6 @@ Connection points are exempt: their load spreads gradually, and `triggers.useful
 layer is blocked while clients are being moved, because the moves change its batches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@
 Sources: Holt (1957); Winters, Management Science 6 (1960).
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 A gate never shrinks a layer. Until the capacity model has data for a layer, only budget and price apply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

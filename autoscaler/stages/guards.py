@@ -1,7 +1,5 @@
 """Safety checks that limit a resize by the backlog, the free cores and how many processes may start or stop at once."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

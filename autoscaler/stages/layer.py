@@ -4,8 +4,6 @@ Each stage reads the proposed size from a `_Trace` and records its result there.
 layer may have. A *floor* is the size that is needed whatever the load, and `slo` the size that an objective asks for.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from autoscaler.decision import LayerDecision, Proposal, Stage

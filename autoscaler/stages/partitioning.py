@@ -9,8 +9,6 @@ the grid without adding processes (`Reshaping`) in two cases:
 A *grid* is a number of partitions and a number of copies. Its size, their product, is the number of matchers.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from typing import Final

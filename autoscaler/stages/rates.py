@@ -9,8 +9,6 @@ Stabilisation and rates follow the Kubernetes HorizontalPodAutoscaler, and delay
 persisted, so after a restart a scale-in waits for the full window and delay.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Counts the processes that a scaling policy would add if the nodes had capacity for them, so as to request nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from autoscaler.decision import LayerDecision

@@ -9,8 +9,6 @@ The capacity model may raise a size that the measurements ask for, but never low
 only while the existing ones share their load; see `useful_points`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

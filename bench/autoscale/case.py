@@ -1,7 +1,5 @@
 """The parameters of one run, and the shapes of its load."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

@@ -1,7 +1,5 @@
 """Sets the pace of slowed time (`bench/sweep/slow_time.c`): as fast as the real cores allow."""
 
-from __future__ import annotations
-
 import ctypes
 import time
 from pathlib import Path

@@ -18,8 +18,6 @@ capacity of one worker, which a first run measures. `docs/benchmarks/scaling.md`
 The exit status is 1 if the ledger shows a fault, or if a run is invalid.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Starts the measured cluster with `kittiwake up`, on this machine or on three test hosts behind HAProxy."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path

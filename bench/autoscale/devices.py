@@ -1,7 +1,5 @@
 """The benchmark's publishers. Each queues the readings that it cannot send yet, and records their scheduled times."""
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from array import array

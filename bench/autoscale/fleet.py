@@ -1,7 +1,5 @@
 """The publishers and their MQTT subscribers. Every latency counts from when the reading was due."""
 
-from __future__ import annotations
-
 import random
 from array import array
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 python -m bench.autoscale.plot devices.png "default settings=runs/step-1" "workers.yaml=policy/step-1"
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections.abc import Mapping, Sequence

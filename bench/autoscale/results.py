@@ -1,7 +1,5 @@
 """Turns the timeline of a run into its summary, and formats both."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ Each filter compares every sensor of a reading with a value near the middle of i
 any one comparison, and few pass all. The light devices and the subscribers of the ranges stay MQTT clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

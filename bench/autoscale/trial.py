@@ -3,8 +3,6 @@
 It reads `case.json` from the folder, prints a line per second, and writes `result.json`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

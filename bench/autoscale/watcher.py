@@ -4,8 +4,6 @@ It runs with the measured checkout's packages, because a coordinator may not und
 paused until the first line of the standard input, and the end of that input ends the program.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import select

@@ -1,7 +1,5 @@
 """Starts ActiveMQ Artemis as an MQTT broker with TLS, which syncs a message to its journal before the PUBACK."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import tempfile

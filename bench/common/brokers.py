@@ -1,7 +1,5 @@
 """Starts Kittiwake or another broker on a loopback port. The other brokers come from Debian's packages."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import getpass

@@ -1,7 +1,5 @@
 """Generates temporary certificates for TLS benchmarks."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Describes the machine, commit and Python version for a benchmark's results."""
 
-from __future__ import annotations
-
 import os
 import platform
 import statistics

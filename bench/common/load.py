@@ -1,7 +1,5 @@
 """Publisher and subscriber helpers for load generators. All times are in seconds of the monotonic clock."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

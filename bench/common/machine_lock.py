@@ -3,8 +3,6 @@
 `python -m bench.common.machine_lock COMMAND...` runs any other command with the lock.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -3,8 +3,6 @@
 All times are in seconds of one clock. A window is the half-open interval [begin, end).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

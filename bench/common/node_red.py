@@ -1,7 +1,5 @@
 """Runs a flow in headless Node-RED, which `.ci/node-clients` installs."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

@@ -7,8 +7,6 @@ are evaluated in Python on the remaining rows.
 Rows are sorted by (client, subscription), so hits need no sorting. Any change rebuilds the columns at the next match.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

@@ -9,8 +9,6 @@ subscribe was requested, or sent after the unsubscribe was acknowledged. The mat
 the first arrival, at any client, of that publication or a later one from the same publisher.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any

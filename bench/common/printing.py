@@ -1,7 +1,5 @@
 """Prints benchmark results."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Mapping

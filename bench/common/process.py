@@ -1,7 +1,5 @@
 """Helpers for benchmark processes: the event loop, precise sleeps, resource usage and free ports."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

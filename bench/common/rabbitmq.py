@@ -1,7 +1,5 @@
 """Starts RabbitMQ as an MQTT broker with quorum queues, which sync a message to disk before its PUBACK."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

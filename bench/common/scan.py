@@ -3,8 +3,6 @@
 Keep it simple. It decodes publications with msgpack, so that it also cross-checks `cluster/index/kernel/walk.py`.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from cluster.index.batch import DecodedBatch

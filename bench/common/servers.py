@@ -1,7 +1,5 @@
 """Starts the servers that a cluster of several machines uses: PostgreSQL, Redis and S3-compatible storage."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """A local receiver for webhooks."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import AsyncIterator, Callable

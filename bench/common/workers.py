@@ -1,7 +1,5 @@
 """Manages load generator processes."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing as mp
 from collections.abc import Callable

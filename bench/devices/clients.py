@@ -1,7 +1,5 @@
 """Minimal MQTT 3.1.1, NATS and STOMP clients. Full client libraries would use more CPU than the broker under test."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from abc import ABC, abstractmethod

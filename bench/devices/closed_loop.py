@@ -4,8 +4,6 @@ It publishes the next message once the previous one is acknowledged and has reac
 therefore never combine two messages into one batch, however slow the broker is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

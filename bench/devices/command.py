@@ -27,8 +27,6 @@ Each installed broker is warmed up and then measured at increasing rates until i
 The exit status is 1 if Kittiwake delivered a wrong reading, or lost one at the lowest rate.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -4,8 +4,6 @@ Each device logs in as its own user, whose role adds the attribute `device`. A c
 one reading in a hundred, and a sink posts each alarm and its end to a local receiver. Every reading is stored.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Relates the results of `bench.devices --table` to those of the other brokers, and for `--json` to fixed limits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 Each process sends None on its pipe once it is connected, and exits when it receives None.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

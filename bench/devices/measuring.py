@@ -1,7 +1,5 @@
 """Measures a broker's CPU time, latency and batch size during one phase of load, and counts wrong deliveries."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

@@ -15,8 +15,6 @@ Each scenario runs once to warm up, and then `--runs` times. It ends when every 
 The exit status is 1 if a client received a wrong message.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """Combines the results of one broker's rounds in a scenario of `bench.devices --table`."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -19,8 +19,6 @@ A further table, `ratios` in the JSON, gives Kittiwake's CPU time, median latenc
 of the baseline, RabbitMQ and Mosquitto.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

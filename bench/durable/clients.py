@@ -3,8 +3,6 @@
 A publisher numbers its readings. Reading `n` belongs to group `n % GROUPS`, and each group has one subscriber.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable

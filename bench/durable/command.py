@@ -11,8 +11,6 @@ The benchmark starts all servers itself, on this machine. The cases are:
 Each case runs both loads of `load.py`. The exit status is 1 if any reading is lost, duplicated or out of order.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """Drives each broker from a publisher process and a subscriber process, and checks every delivery."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import statistics

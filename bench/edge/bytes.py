@@ -11,8 +11,6 @@ bridge cannot select. The wanted readings are far enough apart that nearly each 
 The exit status is 1 if Kittiwake needs more than a fifth of the bridge's bytes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

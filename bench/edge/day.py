@@ -13,8 +13,6 @@ bytes that the gateway has sent are decompressed and searched for what its priva
 The exit status is 1 if anything was lost, duplicated, reordered, misdated or leaked.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -3,8 +3,6 @@
 Paho cannot be used to count duplicates: after a failed reconnect, it publishes released messages again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -13,8 +13,6 @@ readings per second: the median of the runs, and their range.
 The exit status is 1 if Kittiwake is slower than the default bridge.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

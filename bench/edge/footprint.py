@@ -17,8 +17,6 @@ with a process for each slice, as after a split. With --baseline, only `kittiwak
 The exit status is 1 if the edge needs more than a fifth of the time of `separate`, or a sixth of its memory.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -1,7 +1,5 @@
 """A gateway and its upstream broker as real processes, with a loopback line between them that can be cut."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

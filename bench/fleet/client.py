@@ -1,7 +1,5 @@
 """Extends the benchmark's device with MQTT 5, clean sessions, wills, keep-alives and retransmission."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

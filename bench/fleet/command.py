@@ -32,8 +32,6 @@ With `--passwords`, each device is a user with a chosen password, and only logs 
 The exit status is 1 if this checkout's broker failed, lost a message or declared a slice dead.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -28,8 +28,6 @@ These are only counted:
 * `reconnects`: logins after a client's first
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field

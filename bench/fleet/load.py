@@ -1,7 +1,5 @@
 """The load processes of `bench.fleet`. Each holds the devices of one port, and a sender that publishes to them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -12,8 +12,6 @@ The fleet has no QoS 2, and does not check the retained messages that a new subs
 process, and keeps every message in memory. Fleets with different seeds can share a broker.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

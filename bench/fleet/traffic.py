@@ -12,8 +12,6 @@ their clock. At 2 % of the reports, and after a loss of power, a device's counte
 unset for two reports.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

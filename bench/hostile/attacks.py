@@ -4,8 +4,6 @@ Each attack targets one address and is bounded in connections, bytes and time. I
 a Bye code, `closed` or `reset` by the broker, `left` by the client, still `held` at the end, or with `no login`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

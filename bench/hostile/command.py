@@ -11,8 +11,6 @@ process's peak memory growth during an attack. `cheap` summarises the attacks th
 exit status is 1 if any of the victim's notifications was lost, duplicated or out of order.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -3,8 +3,6 @@
 `size` is a request's approximate size in bytes. The user `ana` has a role with filters, which is the slower path.
 """
 
-from __future__ import annotations
-
 import base64
 import gzip
 import json

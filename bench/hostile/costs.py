@@ -8,8 +8,6 @@ spent without returning to its event loop, which is how long other clients wait.
 server's peak resident memory. The exit status is 1 if a request exceeds 100 ms or 50 MB, or gets status 500.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """Reloads the site's HAProxy, and lists the connections that it holds to the nodes."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Searches the packets on the hosts' network for a text, with tcpdump."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 

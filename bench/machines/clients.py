@@ -1,7 +1,5 @@
 """SDK and MQTT clients that publish and receive numbered readings through the load balancer, with TLS and a login."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

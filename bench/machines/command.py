@@ -38,8 +38,6 @@ The exit status is 1 if a reading was lost, missing, duplicated, out of order or
 capture did not work.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import inspect

@@ -33,8 +33,6 @@ With `--upgrade`, `--plan kills` kills the command, all old processes or all new
 switch. `--previous CHECKOUT` starts with an earlier release.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -4,8 +4,6 @@ The hosts share a bridge with the process that creates them. That process first 
 visible from outside or outlives it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """Records what publishers sent and subscribers received, and derives losses, duplicates and pauses from it."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections import Counter

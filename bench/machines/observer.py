@@ -1,7 +1,5 @@
 """Records what an operator and a load balancer see during a fault: the status, `/ready`, and the open connections."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools

@@ -3,8 +3,6 @@
 The bridge drops a packet after it has left its sender, so the sender gets neither a local error nor an ICMP message.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

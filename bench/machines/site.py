@@ -3,8 +3,6 @@
 `tests/live/guide_hosts.py` follows "Run on several machines" literally, with its units.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -19,8 +19,6 @@ The mixed fleet runs beside the other clients. The steps of --plan are (default:
 The exit status is 1 if anything was lost, duplicated or reordered, or if a plan without kills published a will.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

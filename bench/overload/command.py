@@ -17,8 +17,6 @@ goodput is below 90 %, memory grows by more than both 5 % and 16 MB, or recovery
 With `--mqtt`, a fleet of MQTT devices offers the load instead. See `mqtt/command.py`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

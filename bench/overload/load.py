@@ -5,8 +5,6 @@ discarded and counted as refused while a publisher has BACKLOG unacknowledged pu
 publisher i % publishers; refused publications are not numbered.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from array import array

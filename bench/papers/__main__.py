@@ -6,8 +6,6 @@ uv run python -m bench.papers routing --matchers 2 8 --json
 uv run python -m bench.papers state-filters FOLDER_WITH_MADRID_2017
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

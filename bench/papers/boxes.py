@@ -1,7 +1,5 @@
 """A filter as a box: one closed interval for each attribute that it bounds."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

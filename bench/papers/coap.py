@@ -1,7 +1,5 @@
 """Sends readings by CoAP's Observe with aiocoap, on loopback, and counts the bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

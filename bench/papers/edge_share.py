@@ -4,8 +4,6 @@ All stations publish to one real edge. For each pollutant, it forwards the high 
 conditions. A subscriber upstream takes everything that arrives, which must equal a plain model.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

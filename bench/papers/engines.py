@@ -4,8 +4,6 @@ The index starts from encoded publications and returns sorted hits. The paper's 
 returns unsorted matches, which favours it. Its operation counts are independent of the implementation language.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from typing import Any

@@ -8,8 +8,6 @@ directions, without the headers of TCP, UDP and IP. The protocols differ in what
     Kittiwake  the filter, because the station is a source with `detail`
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections import defaultdict

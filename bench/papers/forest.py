@@ -9,8 +9,6 @@ The forest is built incrementally, as in the paper. Equal filters share a node, 
 conjunctions of equalities and ranges.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

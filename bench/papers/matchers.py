@@ -4,8 +4,6 @@
 points as matchers, which favours routing by value. Sockets, replies and the exit point's join are not included.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable
 from functools import partial

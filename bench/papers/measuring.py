@@ -1,7 +1,5 @@
 """Batching, timing and result comparison for the benchmarks of the papers' algorithms."""
 
-from __future__ import annotations
-
 import gc
 import statistics
 import time

@@ -3,8 +3,6 @@
 The thesis has no numeric examples for these definitions, so the expected values were worked out from its formulas.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterator

@@ -10,8 +10,6 @@ values that it can match. So a subscription that does not bound the attribute is
 that lacks the attribute can go to any.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import math

@@ -12,8 +12,6 @@ Where the paper is silent or ambiguous:
 * It defines no grouping for `x < m or x > M`. Here a group is entered if either of its two bounds is passed.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ filter delivers a high reading and then nothing for an interval, during which th
 The product's rule engine runs both, and its results must equal those of a plain model.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from typing import Any

@@ -4,8 +4,6 @@ The SDK's own selection runs in simulated time, and each reading that it wants c
 so the check is the promise itself: at every step, each cell has min(3, present) sources awake.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterator

@@ -15,8 +15,6 @@ The exit status is 1 if a notification was lost, wrong, out of order or duplicat
 publication was not acknowledged, or if a fault or takeover did not complete.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

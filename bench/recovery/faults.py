@@ -5,8 +5,6 @@ serving with a higher incarnation, and every publisher has received an acknowled
 the fault. A suspended process may also recover with the same incarnation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

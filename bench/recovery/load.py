@@ -4,8 +4,6 @@ Publisher i % publishers sends publication i at begin + i / rate. Publications q
 disconnect or backpressure, and that wait counts as latency.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from array import array

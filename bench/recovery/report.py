@@ -12,8 +12,6 @@ delivery_gap_s         the longest pause in deliveries while a notification was 
 acks_during_fault_min  the fewest acknowledgements in the WINDOW_S after any fault
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

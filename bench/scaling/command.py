@@ -15,8 +15,6 @@ was due. The exit status is 1 if any delivery was incorrect, the change did not 
 such as a slice being declared dead.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -4,8 +4,6 @@ Publisher i % publishers sends publication i at begin + i / rate. The churner op
 rate. All times are in seconds of the monotonic clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from array import array

@@ -1,7 +1,5 @@
 """Plots throughput and latency during a resize, with its phases shaded, like figure 13 of the E-SilboPS paper."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

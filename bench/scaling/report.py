@@ -1,7 +1,5 @@
 """Computes the results of a scaling run."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 from collections.abc import Sequence

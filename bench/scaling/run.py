@@ -1,7 +1,5 @@
 """Scales a cluster under load and records the raw observations."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

@@ -1,7 +1,5 @@
 """Formats the results as a table."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -13,8 +13,6 @@ latency with slow subscribers, divided by that without. It can be below 1, becau
 status is 1 if there are any, or if a publication was unacknowledged or delivered incorrectly.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

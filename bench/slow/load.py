@@ -1,7 +1,5 @@
 """The slow subscribers, which run in their own process so that they cannot delay the measured subscribers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

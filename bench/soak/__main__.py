@@ -6,8 +6,6 @@ never killed, and the coordinator, the sinks and the web server only in the firs
     python -m bench.soak --minutes 60
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

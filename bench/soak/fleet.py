@@ -1,7 +1,5 @@
 """The clients of a soak: trucks that publish numbered readings, and receivers that check the numbers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Samples the memory, file descriptors and disk space of a cluster, and compares the quarters of a run."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import statistics

@@ -3,8 +3,6 @@
 This file also runs with the packages of an earlier checkout, so it uses only what both have.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

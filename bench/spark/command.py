@@ -23,8 +23,6 @@
 and `sums`. The exit status is 1 if a row was lost or duplicated or, with --bars, if a performance target was missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

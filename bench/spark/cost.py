@@ -7,8 +7,6 @@ processes, including the JVM, and the latency from a reading's acknowledgement t
 `bulk` loads one log with each checkout in turn: first in a new JVM, and then repeatedly without and with aggregates.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

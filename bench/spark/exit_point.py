@@ -11,8 +11,6 @@ Runs a cluster in which every publication matches, first with output off and the
     rows, lost, doubled   publications, and those that are missing or duplicated in the output
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -6,8 +6,6 @@ An edge runs the pipeline with its default settings on local Spark. The readings
 of rows shows which of them have arrived.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -8,8 +8,6 @@ Appends a batch of generated readings every 10 ms, each matched by two clients. 
     stored_p99_ms      latency from an append until it is on disk
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

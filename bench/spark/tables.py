@@ -1,7 +1,5 @@
 """Measures the pipeline's Delta tables against the same rows in plain typed Parquet. See `command.py`."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import statistics

@@ -4,8 +4,6 @@ Clients are numbered, subscribers first. With n subscribers, filter f is subscri
 publisher cycles through the publications, starting at a different frame.
 """
 
-from __future__ import annotations
-
 import msgspec
 import numpy as np
 

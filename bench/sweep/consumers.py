@@ -9,8 +9,6 @@ first connection point, and the cluster spreads their queues. PostgreSQL is not 
 is that many times faster than it would be. The sink's supervisor and status reports are left out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import multiprocessing

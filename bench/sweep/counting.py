@@ -3,8 +3,6 @@
 The functions run inside the measured processes, and wrap only code that a baseline has too.
 """
 
-from __future__ import annotations
-
 import cProfile
 import ctypes
 import os

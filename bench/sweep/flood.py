@@ -3,8 +3,6 @@
 The ordinary load slows down with the deliveries, so it cannot show whether the broker would slow its publishers.
 """
 
-from __future__ import annotations
-
 import itertools
 import selectors
 import time

@@ -1,7 +1,5 @@
 """Generates the filters and publications of a sweep, and computes the expected matches by brute force."""
 
-from __future__ import annotations
-
 import msgspec
 import numpy as np
 

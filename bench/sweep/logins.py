@@ -1,7 +1,5 @@
 """The users of the production load: a login for each device, which may publish only below its own topic."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Starts the brokers that the MQTT workloads are compared with. They select by topic, and run no condition."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -1,7 +1,5 @@
 """Plots throughput by cluster size, in six panels that correspond to figures 7 to 12 of the E-SilboPS paper."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path

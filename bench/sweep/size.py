@@ -3,8 +3,6 @@
 `w8` means eight workers: processes that each have one slice of every layer.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """PostgreSQL as the measured cluster's store. It runs on the cluster's clock, and is not limited to one core."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -4,8 +4,6 @@ A file may hold more than polygons, and may bend the standards. What has no area
 each with a remark. Another format or projection is refused, with the command that converts it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Replaces `@FILE` in `within` and `in_zone` by the file's area or zones."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Names the features of a file, and makes the area of `within` or the zones of `in_zone` of them."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable

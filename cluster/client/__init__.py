@@ -42,8 +42,6 @@ Below these:
     core/            the protocol's state machines, without I/O
 """
 
-from __future__ import annotations
-
 from cluster.client.address import Connector
 from cluster.client.blocking import (
     BlockingClient,

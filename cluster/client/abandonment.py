@@ -4,8 +4,6 @@ The event loop references the connection, but the connection and the timers refe
 client therefore lives as long as the application has the client, one of its streams, or a task that waits for either.
 """
 
-from __future__ import annotations
-
 import warnings
 import weakref
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 A URL is `kittiwake://host:port[,host:port...]`, or `kittiwakes://...` for TLS. The scheme may be omitted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import os

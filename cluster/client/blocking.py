@@ -8,8 +8,6 @@ A thread switch costs about 50 µs, so data crosses in batches: a stream fetches
 stream reports each one to the event loop without waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -1,7 +1,5 @@
 """The blocking version of a source (`source.py`)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

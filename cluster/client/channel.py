@@ -3,8 +3,6 @@
 Writes are buffered until the next iteration of the event loop, so concurrent `publish` calls share a frame.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@
 `connection.py` keeps it connected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import math

@@ -11,8 +11,6 @@ happens in transport callbacks.
     renewal     halfway through a token's remaining lifetime, the client sends a new one on the open connection
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """A client's user name and its password or token, given as a string or a function."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import secrets

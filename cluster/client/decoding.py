@@ -4,8 +4,6 @@ A notification that does not fit the class is skipped, counted and logged, and b
 Raising instead would let any publisher end the program, and a durable session would do so again after each restart.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Coroutine, Iterable

@@ -1,7 +1,5 @@
 """The events that report the state of a client's connection to the application."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Convert a filter in any form, and its optional rule, to the text that is sent to the broker."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 

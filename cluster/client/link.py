@@ -1,7 +1,5 @@
 """One transport connection of a client, with its heartbeat timer."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol
 

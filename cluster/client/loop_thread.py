@@ -1,7 +1,5 @@
 """The blocking client's event loop thread, and the queue that carries publications to it."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import logging

@@ -1,7 +1,5 @@
 """A client's warnings to the "kittiwake" logger about lost connections, lost sessions and unread streams."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

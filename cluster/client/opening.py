@@ -1,7 +1,5 @@
 """The result of `subscribe`, which a program can await or use in `async with`."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import sys

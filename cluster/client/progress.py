@@ -1,7 +1,5 @@
 """Track the batches of one `publish_many` call until all are acknowledged."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

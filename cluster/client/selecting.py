@@ -1,7 +1,5 @@
 """A subscription that keeps only some sources awake, by following the list of sources and updating its own filter."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 They let editors complete a rule's keywords, and type checkers reject invalid combinations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol, Required, TypedDict, TypeVar, Unpack, overload
 

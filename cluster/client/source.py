@@ -3,8 +3,6 @@
 `core/sources.py` has the protocol. This module adds the timer for the lease, and the API (docs/reference/sources.md).
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

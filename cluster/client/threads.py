@@ -1,7 +1,5 @@
 """Keep blocking work and the application's code out of a client's event loop, with real threads or under gevent."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -3,8 +3,6 @@
 The server's certificate is always verified. `address.py` chooses the name that it must be valid for.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from weakref import WeakValueDictionary

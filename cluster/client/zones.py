@@ -1,7 +1,5 @@
 """Builds the rule text for a condition that watches a set of zones."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

@@ -5,8 +5,6 @@ in which the alarm is active. A key is compared with its types, as the rule comp
 the same for 55 and "55", and for ("a, b", "c") and ("a", "b, c").
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, Literal, NamedTuple
 

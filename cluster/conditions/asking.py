@@ -3,8 +3,6 @@
 A filter can also match such a result by accident, through the result's other attributes.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Validates named rules (conditions) that consume each other's results. A cycle would loop forever and is rejected."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.errors import RefusedError

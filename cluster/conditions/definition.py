@@ -1,7 +1,5 @@
 """Validates the definitions of named rules (conditions), and builds the subscription that feeds each one."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from functools import lru_cache

@@ -4,8 +4,6 @@
 not which reading raised it, and when the alarm happened, not when a sink gets to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

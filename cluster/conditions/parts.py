@@ -6,8 +6,6 @@ its own publisher instance. `connection_point/migration/divisions.py` has the pr
 A set of buckets is an integer with one bit for each.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

@@ -4,8 +4,6 @@ The cluster keeps a placed report's state and publishes its results. A gateway o
 (`uplink/summaries.py`), so no state moves when a device changes its gateway.
 """
 
-from __future__ import annotations
-
 from cluster.conditions.definition import digest
 from cluster.errors import RefusedError
 from cluster.language.limits import WIDEST_LIMITS

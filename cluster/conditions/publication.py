@@ -14,8 +14,6 @@ Results other than active alarms expire after `folding.forget_s`, so that abando
 `in_zone` expire after a minute, because a fleet leaves far more zones than it is in.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

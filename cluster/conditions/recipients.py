@@ -1,7 +1,5 @@
 """Works out from their filters which sinks receive a condition's alarms, and which conditions a sink expects."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache

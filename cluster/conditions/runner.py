@@ -12,8 +12,6 @@ Each result is published exactly once:
   ordinary publisher deduplication drops a republished result.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final, Literal, NamedTuple

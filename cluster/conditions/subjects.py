@@ -1,7 +1,5 @@
 """Works out from a rule what its alarms are about, so that a device's mute does not cover the alarm of its group."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from cluster.conditions.mutes import PER_PUBLISHER, Subject

@@ -1,7 +1,5 @@
 """Says what to write for a setting, from its type and its name. Values are never repeated, because some are secrets."""
 
-from __future__ import annotations
-
 import functools
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, NamedTuple, Union, get_args, get_origin

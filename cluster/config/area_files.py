@@ -3,8 +3,6 @@
 The configuration then holds the areas themselves, because the cluster may run on machines that lack the files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from copy import deepcopy
 from pathlib import Path

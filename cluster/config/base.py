@@ -1,7 +1,5 @@
 """The base class of the configuration's sections, and the types of value that several of them use."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

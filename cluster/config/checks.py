@@ -1,7 +1,5 @@
 """Configuration checks that go beyond the type and range of single values."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 This happens when the file is loaded, so the cluster, reloads and backups see an ordinary condition.
 """
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from typing import Annotated, Any

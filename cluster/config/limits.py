@@ -9,8 +9,6 @@ A value exactly at a bound is within the limit. The means follow Directive 2008/
     year          a local calendar year
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from pathlib import Path

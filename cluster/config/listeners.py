@@ -1,7 +1,5 @@
 """The settings of the ports that SDK and MQTT clients connect to."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

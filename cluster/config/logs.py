@@ -1,7 +1,5 @@
 """The settings of the log."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from cluster.config.base import Settings

@@ -1,7 +1,5 @@
 """The settings of a cluster on several machines: Ray, the lanes and the store."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Literal
 

@@ -4,8 +4,6 @@ The defaults of `client_limits` suit the SDK, and are too tight for devices: fir
 and modems stall for seconds. So MQTT has its own defaults, which apply unless the operator has changed `client_limits`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from cluster.config.sections import ClientLimits, Config

@@ -1,7 +1,5 @@
 """Finds the settings that name files. They are the fields of the type `File`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Any, TypeVar, get_args, get_origin

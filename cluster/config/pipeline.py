@@ -1,7 +1,5 @@
 """The settings of the pipeline, which loads the matched output into Delta Lake tables."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Annotated, Literal, get_args

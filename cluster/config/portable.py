@@ -7,8 +7,6 @@ that is newer than 0.25 only if its value is not the default. A new setting need
 The settings of 0.25 are always written, because that release hashes them all, and recognises earlier ones by them.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, get_args
 

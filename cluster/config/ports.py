@@ -1,7 +1,5 @@
 """Finds collisions between the ports that the connection points of a cluster listen on."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from cluster.config.listeners import ALL_INTERFACES

@@ -1,7 +1,5 @@
 """The settings of sinks, and the client ids of their durable sessions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Annotated, Literal, NamedTuple

@@ -1,7 +1,5 @@
 """The settings of the web interface."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from msgspec import Meta

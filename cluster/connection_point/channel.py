@@ -15,8 +15,6 @@ Each pair of connection points has two streams, so that a large session migratio
 Sessions move in batches, so the migration stream packs the messages of one round into lists, which share segments.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

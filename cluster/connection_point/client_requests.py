@@ -1,7 +1,5 @@
 """Dispatches each client frame to its handler, and charges the cost to the client's processing time budget."""
 
-from __future__ import annotations
-
 from cluster.connection_point.conditions.requests import is_shared_subscription
 from cluster.connection_point.interest.tracker import SourceFrame
 from cluster.connection_point.parts import Parts

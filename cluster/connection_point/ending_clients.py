@@ -5,8 +5,6 @@ be stored now, is reported as *busy*, and the caller asks again. The copy at a m
 session that moves between two requests is not missed.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable
 from operator import attrgetter

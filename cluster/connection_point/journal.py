@@ -11,8 +11,6 @@ A change that nothing waits for does not start a batch, since each batch costs a
 with the next batch, or after the next tick. While batches are frequent, it may wait for one more tick.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field

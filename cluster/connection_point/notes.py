@@ -4,8 +4,6 @@ A note is stored as a retained message that has expired, under the negated seque
 of its own in each store, and earlier releases open the file and delete the note.
 """
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 import msgspec

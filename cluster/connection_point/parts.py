@@ -1,7 +1,5 @@
 """Constructs the parts of a connection point in dependency order."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import deque
 from collections.abc import Callable

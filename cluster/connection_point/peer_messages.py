@@ -1,7 +1,5 @@
 """Dispatches messages from other broker processes and the coordinator to the parts of a connection point."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

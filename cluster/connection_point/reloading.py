@@ -4,8 +4,6 @@ The parts, sessions and queues keep references to the sections with limits, and 
 A connection point therefore has its own copy of these sections, and a reload overwrites their values in place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -9,8 +9,6 @@ block partition 3/12 per truck    a partition of a worker group (`wire/groups.py
 block buckets ff00                a part of a divided condition (`cluster/conditions/parts.py`); not for clients
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import NamedTuple
 

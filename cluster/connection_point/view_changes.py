@@ -9,8 +9,6 @@ until it is acknowledged, and retransmits it: first the subscriptions that a new
 changes, then the publications. The resulting duplicate notifications are filtered out on arrival.
 """
 
-from __future__ import annotations
-
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.queue.deduplication import restart_mark_expiry
 from cluster.messages import (

@@ -5,8 +5,6 @@ joined (GATHERING). A restarted coordinator recreates its records from the store
 to join again (RESUMING).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from cluster.config import Config

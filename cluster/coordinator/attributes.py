@@ -3,8 +3,6 @@
 Connection points use the result to check whether a client's filter can match current traffic.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.coordinator.shared import SharedState

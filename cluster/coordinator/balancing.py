@@ -4,8 +4,6 @@ A move is an ordinary `replace` operation of one slice. It runs only in a cluste
 the same clients and data.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from cluster.coordinator.operations import Operations

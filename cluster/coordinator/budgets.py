@@ -7,8 +7,6 @@ No other limit depends on the number of slices in this way. Subscriptions and so
 cluster, rates and `flow.publish_pool_bytes` only slow publishers down, and the other layers have no budgets that move.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from math import ceil
 from typing import NamedTuple

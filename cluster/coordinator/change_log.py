@@ -5,8 +5,6 @@ a repeated request adds nothing. Names are quoted with `repr`. Of users and role
 are logged, because their values can be secret.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

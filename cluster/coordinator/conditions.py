@@ -11,8 +11,6 @@ A shared rule has a lease, which connection points renew while the rule has subs
 coordinator restart resets them.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal, NamedTuple
 
 import msgspec

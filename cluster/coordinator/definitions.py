@@ -6,8 +6,6 @@ Its *revision* identifies its definition, and detects concurrent edits. Its *gen
 again with empty state. The *version* counts the changes of the whole list.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cluster.conditions.asking import accepted_tree

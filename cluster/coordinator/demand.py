@@ -17,8 +17,6 @@ a backlog without a noticeable wait, so within that time DRAINING also continues
 A process that one publisher keeps busy does not count, because more workers would not help.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from statistics import fmean
 from typing import Any

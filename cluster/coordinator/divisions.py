@@ -6,8 +6,6 @@ connection point that gives keys away decides, and reports what it has done (`co
 So a proposal needs no persistence, except that its part number must never be used again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace

@@ -13,8 +13,6 @@ therefore stored too, and restored by the next attempt, even if the machine has 
 A drain belongs to a Ray node and ends with it. Addresses are not stored, because a later machine may get the same one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

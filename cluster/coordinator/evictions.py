@@ -18,8 +18,6 @@ standby coordinator still writes to the store, or if it has been lost before. If
 the coordinator excludes its own machine instead, and hands over.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass

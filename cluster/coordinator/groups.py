@@ -14,8 +14,6 @@ partition moves to a member that has the new filter, and that member updates the
 No notification depends on a lease for its delivery or its `redelivered` flag. The durable sessions guarantee those.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Collects the facts for the health verdict (`cluster/health/`) from the slices, sinks, pipeline and uplink."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping

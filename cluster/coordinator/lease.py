@@ -11,8 +11,6 @@ Each process measures time only on its own clock. Safety does not depend on timi
 of a lower term, and so do the slices. A wrong guess costs one needless takeover.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 RENEW_MS = 1000

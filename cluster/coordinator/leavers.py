@@ -1,7 +1,5 @@
 """Removes broker processes gracefully: clients migrate first, and a process stops once its messages are delivered."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from cluster.coordinator.records import State

@@ -3,8 +3,6 @@
 A durable session's *home* is the slot of the connection point that stores it (`sessions.py`).
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cluster.coordinator.shared import SharedState

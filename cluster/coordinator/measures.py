@@ -1,7 +1,5 @@
 """The coordinator's metrics, and the cluster snapshot for the autoscaler."""
 
-from __future__ import annotations
-
 from cluster.coordinator.demand import Demand
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.shared import SharedState

@@ -3,8 +3,6 @@
 A *mute* suspends the sending of some alarms for a time. Its *scope* identifies what its author may receive.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

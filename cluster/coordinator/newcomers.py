@@ -3,8 +3,6 @@
 The existing processes learn of a new one only after it has joined and loaded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence, Set
 
 from cluster.coordinator.roster import Roster

@@ -15,8 +15,6 @@ the coordinator's clock while the store does not answer. Without one, a coordina
 machines assumes that it is the one that is cut off.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Tracks scaling operations and persists their history."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cluster.coordinator.records import State

@@ -4,8 +4,6 @@ A partition prefers the home of its keys' buckets, where the devices of a condit
 depends on its place. The plan ignores the load, so nothing moves once it is carried out.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial

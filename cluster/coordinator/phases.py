@@ -1,7 +1,5 @@
 """Times the phases of view changes and recoveries, for the history, the status and the metrics."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """Keeps the latest report of the pipeline's process, for the status document and the metrics."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

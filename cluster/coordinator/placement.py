@@ -5,8 +5,6 @@ as evenly as possible. Connection points are placed first, and a worker counts a
 scheduler cannot do this: it knows nothing of layers, and keeps using a silent node until it has declared the node dead.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@
 fails or does not reply within ANSWER_MS, the operator receives an error that names it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

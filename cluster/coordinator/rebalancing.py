@@ -16,8 +16,6 @@ clients, and a load balancer decides where they return, so the moves within a ma
 *Fixed* clients cannot be moved (see FIXED). A slot is *hot* if they, or a single client, cause most of its overload.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The cluster's lifecycle states, and the coordinator's record of each broker process (slice)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum
 

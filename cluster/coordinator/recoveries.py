@@ -5,8 +5,6 @@ recovery ends without starting a process or rebuilding an index, and `repairs.py
 other dead member keeps its slot, and restarts as a new incarnation. A dead slice that was leaving is not replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cluster.config import Config

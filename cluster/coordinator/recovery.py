@@ -11,8 +11,6 @@ Leaving slices must also acknowledge Recover. Their view change was interrupted,
 instructs them to leave, and a restarted coordinator would not resend it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum

@@ -3,8 +3,6 @@
 A *referral* sends a subscriber to a partner. A quota is what a connection point uses, plus an even share of the rest.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -4,8 +4,6 @@ A repair is an ordinary scaling operation: a new matcher is filled from a surviv
 repair is retried with exponential backoff.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from cluster.coordinator.operations import Operations

@@ -1,7 +1,5 @@
 """Dispatches operator requests. Each has a command and JSON arguments, and yields a JSON document or an error."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, Any, Literal
 

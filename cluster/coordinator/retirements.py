@@ -6,8 +6,6 @@ has. The connection points report this as `is_complete=False`, and then all of t
 persisted: after a coordinator restart, a client's connection point sends its request again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Starts and stops the broker processes (slices), and notifies the others when one ends."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec

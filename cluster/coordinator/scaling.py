@@ -5,8 +5,6 @@ a process with one slice of each layer. A pending *repair* is the (partitions, c
 failover.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Collection, Mapping

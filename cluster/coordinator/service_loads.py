@@ -1,7 +1,5 @@
 """Keeps the load of the processes that do not scale: the coordinator, sinks, web server, NGSI server and links."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from cluster.coordinator.shared import SharedState

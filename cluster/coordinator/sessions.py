@@ -16,8 +16,6 @@ A connection point can hand its sessions over to others. During a handover both 
 reported it last is the home. The old home deletes its copy only after the coordinator confirms the new home.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import attrgetter
 

@@ -1,7 +1,5 @@
 """The state shared by the coordinator's components."""
 
-from __future__ import annotations
-
 from cluster.config import Config
 from cluster.coordinator.nodes import Machines
 from cluster.coordinator.records import SliceRecord, State

@@ -11,8 +11,6 @@ a process with one slice of each layer.
 * The slices of a lost process start again together, in a process with a new name.
 """
 
-from __future__ import annotations
-
 from cluster.config import Config
 from cluster.coordinator.operations import MERGE, Operations
 from cluster.coordinator.records import State

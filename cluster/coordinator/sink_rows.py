@@ -1,7 +1,5 @@
 """Combines the status rows of a sink's queues into one, which is healthy only if all of them are."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 A report has one *row* of status fields per sink. The sink process polls, so requests to it travel in the replies.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping

@@ -7,8 +7,6 @@ A connection point that reports `elsewhere` waits for the limit that another one
 messages wait longest inside the broker.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Decides when a launcher gives up on a recovery, so that its supervisor can restart the whole broker."""
 
-from __future__ import annotations
-
 from cluster.config import Config
 from cluster.helpers.quantities import duration_text
 from cluster.messages.documents import RecoveryStatus

@@ -10,8 +10,6 @@ One broken sink must not stop a site. The gate therefore opens without a sink th
 without any receiver that is still missing. The health verdict reports both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Any
 

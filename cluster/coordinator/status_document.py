@@ -1,7 +1,5 @@
 """The cluster's status as a JSON document, for `kittiwake status` and scripts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

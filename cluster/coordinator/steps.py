@@ -5,8 +5,6 @@ the *target*: the slots that each layer should have in the end. *Newcomers* are 
 in the view. A step is *decided* once its commit is persisted, and can then no longer be aborted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

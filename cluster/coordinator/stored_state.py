@@ -1,7 +1,5 @@
 """The coordinator's on-disk state and operation history."""
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.conditions.mutes import HeldAlarm, Mute

@@ -4,8 +4,6 @@ No automatic operation removes one of these. The heartbeats that show them are u
 also checks for itself while it leaves, and replies ClientsStay (`connection_point/migration/client_moves.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from cluster.coordinator.shared import SharedState

@@ -4,8 +4,6 @@ The `waves` strategy moves only some key groups per view, so a target may take s
 new slices, the following views only reassign key groups, and the last view removes the leaving slices.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections.abc import Collection, Mapping, Sequence
 from itertools import chain, islice

@@ -10,8 +10,6 @@ Any failure before the decision is persisted aborts the change. After that, the 
 crashes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum

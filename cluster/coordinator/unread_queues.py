@@ -4,8 +4,6 @@ A deleted session's reader may return at any connection point, so the coordinato
 record, and passes it to the session that takes its place.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from itertools import islice

@@ -7,8 +7,6 @@ A starting cluster refuses clients and does not scale until it receives the list
 older than the users file.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

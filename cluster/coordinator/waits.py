@@ -8,8 +8,6 @@ Publishers wait for the coordinator itself during a start, a takeover and a reco
 its store. No queue shows these *pauses*, so the rules are notified of their length instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 

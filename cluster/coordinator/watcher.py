@@ -8,8 +8,6 @@ Time in which a slice waits for a core does not count as silence, because replac
 Neither does a limited amount of CPU time, because a replacement would get the same expensive batch again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -12,8 +12,6 @@ until it is complete, so small waves would only prolong an overload. The same ho
 process only with its last wave, and a merge has no load to consider.
 """
 
-from __future__ import annotations
-
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.transition import Transition, TransitionPhase
 from cluster.view import KEY_GROUPS, tables_of

@@ -8,8 +8,6 @@ answered and the other has not, and the cut would contain a publication without 
 recovery therefore discards all requests, and the connection points repeat them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 

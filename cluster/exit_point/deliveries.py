@@ -4,8 +4,6 @@ Matcher results are ordered by publication, and a Deliver by client. `join.py` c
 fixed cost of about 100 microseconds; `small_join.py` avoids that cost for small batches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from operator import attrgetter
 

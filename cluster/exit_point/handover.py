@@ -12,8 +12,6 @@ Released but unacknowledged runs stay at the old exit point, which reports when 
 a placeholder for each, so that acknowledgements stay in order.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import deque
 from collections.abc import MutableMapping

@@ -12,8 +12,6 @@ subscription numbers), the rows (0, B, [4]), (1, A, [2]) of one matcher and (0, 
 notifications (1, A, [2]) and (0, B, [4, 7]). *Bounds* cut a column into segments: [0, 2, 5] means [0:2] and [2:5].
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from itertools import accumulate, pairwise
 from typing import NamedTuple

@@ -26,8 +26,6 @@ those they have already delivered. If the matched output shows that a publicatio
 delivered. Publications are appended to the matched output (`written.py`) before they are delivered.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, defaultdict
 from dataclasses import dataclass, field
 from itertools import product

@@ -9,8 +9,6 @@ longer be written in order. Output records (`MatchedRun`) identify the unmatched
 records. Only the few that can still be retransmitted are tracked.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence

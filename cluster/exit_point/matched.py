@@ -4,8 +4,6 @@ A record stores the matchers' results for one batch unchanged, so writing it nee
 decodes a record into rows.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from collections.abc import Iterable, Iterator, Sequence

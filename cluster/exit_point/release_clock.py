@@ -8,8 +8,6 @@ The epoch is compared first, so each epoch starts from the wall clock again. Wit
 fastest exit point's clock. If that clock is set back, the coordinator starts a new epoch.
 """
 
-from __future__ import annotations
-
 from cluster.messages import Stamp
 
 SET_BACK_US = 1_000_000

@@ -15,8 +15,6 @@ happens when
 * a view change starts, because a handover moves publishers one by one.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable
 

@@ -5,8 +5,6 @@ is complete when every connection point that received its notifications has repl
 if the publisher requested that. Acknowledgements are cumulative and in order.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 

@@ -16,8 +16,6 @@ equally preferred members, the one with the highest hash of the draw and its own
 `keep_one_member` handles small batches, and `chosen_hits` makes the same choice with numpy.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache, partial

@@ -4,8 +4,6 @@ Each release sends a message to every connection point with a match. With n slic
 one by one would turn a round of readings into n * n messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate

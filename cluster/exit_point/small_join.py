@@ -6,8 +6,6 @@ publisher). If position 3 matches clients A and B, and position 5 matches A, Del
 `sessions` [A, B], `notifications` [2, 1] and `publication` [0, 1, 0].
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence

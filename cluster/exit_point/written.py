@@ -17,8 +17,6 @@ acknowledgement waits here. With a store, no row is dropped: while the backlog i
 committed rows are withheld. In both cases, publishers stop once their windows are full.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Sequence
 from operator import attrgetter

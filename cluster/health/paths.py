@@ -1,7 +1,5 @@
 """Describes the broken paths between a machine and another machine, the store or the object storage."""
 
-from __future__ import annotations
-
 from textwrap import shorten
 from typing import NamedTuple
 

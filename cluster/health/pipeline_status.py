@@ -1,7 +1,5 @@
 """The status of the pipeline, in a form that needs no Spark to read."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -9,8 +9,6 @@ Slowed publishers give a warning or a fault (`cluster/coordinator/slowing.py`).
 Liveness and readiness probes do not use the verdict, because restarting a broker does not repair a dead webhook.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal, NamedTuple

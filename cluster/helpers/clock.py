@@ -4,8 +4,6 @@ The system clock can be wrong by months for a short time, for example before the
 such a clock would delete everything, and a high-water mark would stall until real time caught up.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 LASTING_S: Final = 600.0

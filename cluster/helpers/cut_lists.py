@@ -1,7 +1,5 @@
 """The attributes by which the payload reader shows `any` and `all` whether a list may have lost elements."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Parse durations such as `90`, `"90s"`, `"1h"`, `"1h 30m"` or a `timedelta`."""
 
-from __future__ import annotations
-
 import math
 import re
 from datetime import timedelta

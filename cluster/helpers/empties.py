@@ -5,8 +5,6 @@
 An attribute below such a name takes precedence, so a stale or forged entry never hides a value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

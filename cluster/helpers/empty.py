@@ -9,8 +9,6 @@ device has about fifty such fields. They refer to the containers below instead, 
 Because the field is replaced, no other object may keep a reference to its container.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Final, NoReturn
 

@@ -25,8 +25,6 @@ anything arrives, the destination is known to work, and the items that have fail
 against the head, which gets UNCLEAR_MAX further attempts.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Literal, NamedTuple

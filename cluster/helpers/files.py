@@ -1,7 +1,5 @@
 """Replaces local files atomically, and makes changes to files and folders survive a power loss."""
 
-from __future__ import annotations
-
 import errno
 import glob
 import os

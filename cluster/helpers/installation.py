@@ -4,8 +4,6 @@ A wheel has `cluster`, `actors` and `autoscaler` inside `kittiwake`. Its build, 
 prefix to `from ... import` statements. A module name in a string needs one of the functions here.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType

@@ -1,7 +1,5 @@
 """Recognise loopback and wildcard addresses."""
 
-from __future__ import annotations
-
 import ipaddress
 
 EVERYWHERE = ("0.0.0.0", "::", "")

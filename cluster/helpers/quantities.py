@@ -1,7 +1,5 @@
 """Formats sizes, durations and counts for people."""
 
-from __future__ import annotations
-
 
 def size_text(count: float) -> str:
     """Format a number of bytes: `999 B`, `1.5 kB`, `12 MB`."""

@@ -6,8 +6,6 @@ not hold. If one user has filled the pool, a second one therefore gets an eighth
 sixteenth, and so on. Equal shares would need the number of users, and would leave most of the pool unused.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 

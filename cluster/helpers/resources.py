@@ -3,8 +3,6 @@
 A limit of any enclosing group applies too, as with a systemd slice or a pod. Both versions of cgroups are read.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A timeout that also works during the cleanup of a cancelled task."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -5,8 +5,6 @@ number, ISO 8601, a date with an English month's name, or a date such as 02/03/2
 order of its parts.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final

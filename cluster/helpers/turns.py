@@ -1,7 +1,5 @@
 """Splits long work on an event loop into turns, between which other tasks run."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterable

@@ -1,7 +1,5 @@
 """The units of settings. A setting is a plain number in the unit that its name gives, or text such as `64MiB`."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -13,8 +13,6 @@ Some scalars are interpreted more intuitively than in YAML 1.1:
 Text that was copied from a web page may keep its Markdown fence, and no-break spaces around keys and values.
 """
 
-from __future__ import annotations
-
 import codecs
 import re
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Converts a batch's hits to the result columns that a matcher sends to exit points."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 

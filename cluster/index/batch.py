@@ -5,8 +5,6 @@ invalid one matches nothing, and `rejected` holds the reason for its publisher. 
 wins.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, field
 

@@ -7,8 +7,6 @@ A fleet may have a formula per device, as in `device == "d17" and level * 1.017 
 that only a single subscription uses is therefore *deferred*: it runs only if the rest of that filter matches.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from collections import Counter

@@ -1,7 +1,5 @@
 """The result of matching a batch: the matching subscriptions, grouped by publication and client."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from functools import cached_property

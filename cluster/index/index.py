@@ -10,8 +10,6 @@ A hit sets a bit at the subscription's position in (client, id) order, so scanni
 rebuild. All loops are compiled (`kernels.py`); this module only sizes result buffers and releases unused pages.
 """
 
-from __future__ import annotations
-
 import mmap
 import struct
 

@@ -5,8 +5,6 @@ in the user's cache folder. The cache is keyed by bitcode, LLVM version and proc
 regenerated. If no folder is writable, each process translates the bitcode itself.
 """
 
-from __future__ import annotations
-
 import ctypes
 import hashlib
 import os

@@ -4,8 +4,6 @@ Allocating a numpy array and getting its address takes about 2 us plus page faul
 memory from batch to batch.
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Verifies the tests that the compiled index only approximates: polygons, topic patterns and deferred terms."""
 
-from __future__ import annotations
-
 from itertools import accumulate
 from typing import Any, NamedTuple
 

@@ -9,8 +9,6 @@ An *atom* is one test of a filter, and a *draft* holds the atoms of one `or` bra
 The overlap test errs in one direction only. If some announced reading matches the filter, the test says so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

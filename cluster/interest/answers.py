@@ -4,8 +4,6 @@ An *answer* is a connection point's reply to a source's announcement: the readin
 Many sources have the same announcement and get the same answers, so the results are cached.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

@@ -5,8 +5,6 @@ lists of strings have ranges too. Whatever a range cannot express is left out, s
 overlapping boxes. Each attribute has its own columns, which numpy compares with the range of the query.
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 from typing import Generic, NamedTuple, TypeVar

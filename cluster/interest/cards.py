@@ -1,7 +1,5 @@
 """Describes a source to those who search for sources: what it announces, and the details that it reports."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from typing import Final

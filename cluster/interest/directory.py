@@ -5,8 +5,6 @@ nothing per client, so a slow client needs no queue. A cursor that the connectio
 too old or comes from another process, restarts the listing. The client then compares the new list with its copy.
 """
 
-from __future__ import annotations
-
 import zlib
 from bisect import bisect_right
 from collections.abc import Hashable

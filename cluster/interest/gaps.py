@@ -7,8 +7,6 @@ than the quadrant, such as a fixed sensor, covers the whole quadrant. A larger s
 Source: Taherian, State-based Publish/Subscribe for sensor systems, sections 4.3.4.1 and 4.3.5.5.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 

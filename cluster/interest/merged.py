@@ -8,8 +8,6 @@ that covers them all. The source then sends more than is wanted, and never less.
 A conjunction is one `or` branch of a filter, an *atom* is one of its tests, and a *draft* is its atoms by attribute.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import filterfalse
 from typing import Final

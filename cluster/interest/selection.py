@@ -14,8 +14,6 @@ the next rotation, so that small changes of a battery level switch nothing. A ro
 Source: Antonić and others, A mobile crowd sensing ecosystem enabled by CUPUS, sections 2.1 and 2.2.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Mapping

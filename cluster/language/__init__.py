@@ -49,8 +49,6 @@
 See docs/reference/filters.md for the semantics.
 """
 
-from __future__ import annotations
-
 from cluster.errors import FilterError
 from cluster.language.builder import Expression, F
 from cluster.language.denormalise import tree_of_normal

@@ -1,7 +1,5 @@
 """Detects strings that look identical but have different code points, such as μ (U+03BC) and µ (U+00B5)."""
 
-from __future__ import annotations
-
 import unicodedata
 
 _TWINS = str.maketrans(

@@ -9,8 +9,6 @@ Combine expressions with `&`, `|` and `~`. Put comparisons in parentheses, becau
 Python's `and`, `or`, `not`, `in` and chained comparisons cannot be overloaded, and raise TypeError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NoReturn
 

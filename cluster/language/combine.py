@@ -6,8 +6,6 @@ dropped. A filter is rejected as never true only for contradictions found here. 
 ones are found, such as `starts_with "a"` and `starts_with "b"`.
 """
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 None means unknown. It results from an absent, null or mistyped attribute, a division by zero or an overflow.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Mapping
 from functools import lru_cache

@@ -12,8 +12,6 @@ contains its constant, so the common ones are tested on a summary of the list in
 the connection point charges their steps to the subscriber.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping

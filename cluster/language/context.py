@@ -5,8 +5,6 @@ tree. Before it is evaluated or normalised it must be *bound*, which substitutes
 an unset variable evaluates to unknown, like a predicate on an absent attribute.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from types import MappingProxyType

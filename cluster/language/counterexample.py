@@ -1,7 +1,5 @@
 """Finds a reading that one filter matches and another does not, to show that the other does not cover it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice, product
 from typing import Final

@@ -10,8 +10,6 @@ A `Draft` is a conjunction whose tests (atoms, `normal.py`) are grouped by attri
 Source: CUPUS, OpenIoT deliverable D4.5.1, section 4.4.1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import product
 from typing import Final

@@ -4,8 +4,6 @@ The tree matches the same publications as the normal form. It differs from the o
 unknown where the original is false.
 """
 
-from __future__ import annotations
-
 from cluster.language import normal
 from cluster.language.holds import value_holds
 from cluster.language.terms import kind_of_value, term_of

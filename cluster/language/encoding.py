@@ -3,8 +3,6 @@
 Numbers keep their type and exact value: 64-bit integers stay integers, and floats stay doubles, including -0.0.
 """
 
-from __future__ import annotations
-
 import math
 import re
 

@@ -7,8 +7,6 @@ Attribute values are bool, int, finite float, str or None; any other type is a t
 exactly, and bool is not a number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.language.predicates import is_inside, kind_of, truth_of

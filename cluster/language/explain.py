@@ -7,8 +7,6 @@ An explanation also lists the smallest set of predicates whose results must chan
 independent predicates: in `a > 5 and a > 3`, changing one may change the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from fractions import Fraction
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 `compiler.py` evaluates the nodes, and `printer.py` formats them. A filter keeps them as terms (`terms.py`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache

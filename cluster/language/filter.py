@@ -1,7 +1,5 @@
 """The public `Filter` class, a validated tree with its normal form, and the functions that create one."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

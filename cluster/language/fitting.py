@@ -14,8 +14,6 @@ its atoms accepts an observed type.
 `Seen` tracks at most MAX_NAMES names. After it overflows, no attribute is reported as missing.
 """
 
-from __future__ import annotations
-
 import difflib
 import heapq
 import unicodedata

@@ -8,8 +8,6 @@ Longitudes 180 and -180 are the same meridian, and longitude is irrelevant at a 
 date line.
 """
 
-from __future__ import annotations
-
 import math
 
 EARTH_RADIUS_METRES = 6_371_008.8  # mean radius of WGS 84, (2a + b) / 3, IUGG

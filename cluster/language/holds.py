@@ -4,8 +4,6 @@ The matching index uses this where its own columns are not precise enough: integ
 polygons. It shares only terms, string operators and geometry with `evaluate.py`, so tests can compare the two.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

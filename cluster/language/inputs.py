@@ -3,8 +3,6 @@
 Code that reasons about attributes by name must ask here, because the name of a term is not that of an attribute.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 

@@ -22,8 +22,6 @@ An object can replace the name under "attribute", and the "value" of a compariso
 Unknown keys are rejected, because a misspelt key could silently widen a filter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ The three sets are disjoint and together cover every input. `normalise.py` combi
 under construction, which maps each attribute to its atoms.
 """
 
-from __future__ import annotations
-
 from cluster.language import geo
 from cluster.language.combine import Atoms, combine, member
 from cluster.language.holds import kinds_of

@@ -9,8 +9,6 @@ Double-quoted strings use JSON escapes. Single-quoted strings are raw, with `''`
 ASCII letters, digits and `_`, joined by dots. Other names go in backticks, where two backticks mean one.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Size limits for filters. They bound the work that a single filter can cause."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -9,8 +9,6 @@ Numbers are compared exactly: 2**53 + 1 differs from 2.0**53, -0.0 equals 0, and
 compared by code point, which is also the order of their UTF-8 bytes.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 Value = bool | int | float | str | None

@@ -16,8 +16,6 @@ when contradictions keep the product small, at most 8 merges are allowed per per
 on one attribute costs one extra merge per 8 values. `x in (..)` and `!=` are single atoms.
 """
 
-from __future__ import annotations
-
 from cluster.errors import FilterError
 from cluster.language import topics
 from cluster.language.combine import combine

@@ -26,8 +26,6 @@ turns each comparison into a filter's predicate, and `cluster/rules/expression_p
 limited by `FilterLimits.depth`, so the parser never reaches Python's recursion limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, ClassVar, Generic, TypeVar, cast
 

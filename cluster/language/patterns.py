@@ -12,8 +12,6 @@ case is n * m / 64 word operations for a string of n and a pattern of m characte
 Source: shift-and, Baeza-Yates and Gonnet, A new approach to text searching, CACM 35(10), 1992.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import lru_cache, partial

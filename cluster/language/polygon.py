@@ -9,8 +9,6 @@ Sources: the crossing test in Haines, Point in polygon strategies, Graphics Gems
 Adaptive precision floating-point arithmetic and fast robust geometric predicates, 1997.
 """
 
-from __future__ import annotations
-
 import re
 from array import array
 from collections.abc import Sequence

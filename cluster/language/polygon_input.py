@@ -1,7 +1,5 @@
 """Reads polygons from GeoJSON, WKT or a list of corners, and validates them as the area of a `within` predicate."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Evaluates one predicate on attributes, for filters (`evaluate.py`) and expressions (`compiler.py`)."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Mapping
 from functools import partial

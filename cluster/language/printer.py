@@ -4,8 +4,6 @@ Canonical text parses back to the same tree. It uses `==` and `!=`, lower-case k
 infix negation where possible (`a not in (1)`).
 """
 
-from __future__ import annotations
-
 from json.encoder import encode_basestring
 
 from cluster.language import expression, normal

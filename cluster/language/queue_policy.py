@@ -15,8 +15,6 @@ cluster, so a publication that is resent after a full cluster restart counts as 
 the SDK delivers only one of them.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple, NewType
 
 from cluster.errors import FilterError, PolicyError

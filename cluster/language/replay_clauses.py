@@ -7,8 +7,6 @@ The clause follows the filter or the rule. Neither can contain a name that is di
 clause is found without parsing them, and `since` and `warm` remain valid attribute names.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime, timedelta
 from typing import NamedTuple, TypedDict

@@ -4,8 +4,6 @@ A circle or box is indexed 1.5 times as wide as it is (2.25 times the area). Und
 instead. Other predicates are not padded.
 """
 
-from __future__ import annotations
-
 import math
 
 from msgspec.structs import replace

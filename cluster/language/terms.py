@@ -11,8 +11,6 @@ A term whose value is unknown counts as absent. A term is always computed, so a 
 attribute of the same name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from functools import lru_cache

@@ -4,8 +4,6 @@ The text `*` is short for `true`, which matches every publication. In a template
 any literal.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, ClassVar, get_args
 

@@ -9,8 +9,6 @@ impossible after a trailing `#`: the rewriting of `air/+/no2/#` also matches air
 pattern therefore keeps the `matches` test too, and the index verifies its hits (`index/verifying.py`).
 """
 
-from __future__ import annotations
-
 from cluster.language import tree
 from cluster.language.normal import AnyAtom, Pattern
 from cluster.language.patterns import MATCHES, escape_like

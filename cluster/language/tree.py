@@ -7,8 +7,6 @@ Nodes are immutable. To test equality, compare Filters and not nodes: `1 == True
 and `a == true` are equal although the filters differ.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Sequence
 

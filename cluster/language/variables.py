@@ -1,7 +1,5 @@
 """Builds predicates in which context variables (`$name`) stand for values, and substitutes the values."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -23,8 +23,6 @@ sequence number, and a restarted publisher means its latest instance. Clock skew
 `before_subscription` wrong by the same amount.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 from typing import Any, Literal, NamedTuple, cast

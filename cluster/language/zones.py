@@ -10,8 +10,6 @@ The search files each polygon in a grid whose cells are at least as large as its
 for each power of two among the sizes. The matching index is not used, because `kittiwake check` runs without it.
 """
 
-from __future__ import annotations
-
 import binascii
 import math
 import re

@@ -8,8 +8,6 @@ can match such a reading, so it never counts as interest for another link. Other
 other subscribed after the last real subscriber has left. It does count for sensors and edges, which it wakes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256

@@ -5,8 +5,6 @@ MQTT 5, a message carries the id of its cluster as the user property `origin.clu
 direction recognises it. The ids of earlier clusters stay before it, so that a loop through several bridges ends too.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Sequence

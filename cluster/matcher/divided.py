@@ -6,8 +6,6 @@ bucket. That can be several, because both parts need the readings while a key mo
 matcher may hold the part.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Their key group moved to another matcher, or their connection point died. They a
 key groups that return to this matcher are urgent, because the view change waits for their removal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from cluster.view import key_group

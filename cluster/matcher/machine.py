@@ -23,8 +23,6 @@ After Recover, batches and changes from earlier epochs are ignored. Subscription
 not hold their key group, or if their connection point died and its successor does not reopen them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -6,8 +6,6 @@ have been inspected, further batches are skipped until the next tick. The sample
 inspected publications, in bounded memory (`language/fitting.py`).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.language.fitting import Seen

@@ -1,7 +1,5 @@
 """A matcher's subscriptions in their original encoding, kept so that they can be sent to another matcher."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cluster.messages import SubscriptionChange

@@ -14,8 +14,6 @@ to leave processor time for other slices. At most WINDOW_ENTRIES entries are in 
 Sources: K. M. Chandy, L. Lamport: Distributed Snapshots, ACM TOCS 3(1), 1985; Megaphone, arXiv 1812.01371.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field

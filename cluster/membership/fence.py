@@ -23,8 +23,6 @@ A machine that reaches the store but not the coordinator is replaced while its f
 connection point, the coordinator therefore has the others confirm no subscription until that fence must be holding.
 """
 
-from __future__ import annotations
-
 from cluster.config import Config
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.membership.member import SliceMember

@@ -11,8 +11,6 @@ Recover               ->  like Install, for a view in which some slices have new
 Flushed               ->  send Left, because all outgoing messages have been delivered
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -45,8 +45,6 @@ Acknowledged frame. A subscription change travels as ChangeSubscriptions, ApplyC
 same lanes as publications, so it stays in order with its client's publications.
 """
 
-from __future__ import annotations
-
 from cluster.messages.attributes import AskSeen as AskSeen
 from cluster.messages.attributes import AttributeMessage
 from cluster.messages.attributes import SeenLately as SeenLately

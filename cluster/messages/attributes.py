@@ -3,8 +3,6 @@
 A connection point uses them to report whether a client's filter can match what is being published.
 """
 
-from __future__ import annotations
-
 from cluster.messages.base import Message
 
 

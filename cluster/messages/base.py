@@ -1,7 +1,5 @@
 """The base class of messages between the cluster's processes."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """Relayed messages with which connection points collect each other's statistics for MQTT's `$SYS` topics."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """Messages about conditions: named rules that the coordinator stores and the connection points run."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Events: the inputs that the I/O code of a broker process (its shell) passes to the process's state machine."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from cluster.messages.ids import Peer

@@ -4,8 +4,6 @@ MQTT clients, and SDK clients on shared ports, cannot be redirected. The connect
 forwards its frames in both directions.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.messages.users import ClientCertificate

@@ -1,7 +1,5 @@
 """The messages about worker groups between the connection points and the coordinator. Any of them may be lost."""
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.messages.base import Message

@@ -1,7 +1,5 @@
 """Messages with which a connection point moves sessions to another. See `connection_point/migration/`."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

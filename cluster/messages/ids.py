@@ -4,8 +4,6 @@ A client key is `connection point slot << 32 | session`, and fits in 43 bits bec
 subscription id is `client key << 20 | the client's subscription number`, and fits in 63 bits.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple, NewType
 
 ClientKey = NewType("ClientKey", int)

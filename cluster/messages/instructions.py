@@ -1,7 +1,5 @@
 """Instructions: the outputs of a state machine, which the I/O code around it (its shell) executes in order."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from cluster.messages.base import Message

@@ -3,8 +3,6 @@
 `connection_point/interest/` describes the protocol.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """The record that an exit point writes to the matched output for each batch of publications that it delivers."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """Messages with which a process joins the cluster, starts serving and leaves. See also `transition.py`."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

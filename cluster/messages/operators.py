@@ -1,7 +1,5 @@
 """Operator requests to the coordinator, and the queries that it sends to connection points to answer them."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

@@ -12,8 +12,6 @@ If a device can have rows in several logs, a cut that is read takes three steps:
 the exit points' clocks (SyncClock), and a Cut that commits. The reader then stops at the sync's stamp.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.messages.base import Message

@@ -5,8 +5,6 @@ batch. Per-publication data is stored in columns, which are little-endian arrays
 publication's own bytes pass through unchanged, and only matchers parse them.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.messages.base import Message

@@ -3,8 +3,6 @@
 Loads are estimates in microseconds of CPU time per second. See `coordinator/rebalancing.py`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.messages.base import Message

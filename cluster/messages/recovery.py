@@ -11,8 +11,6 @@ deduplication. The coordinator drives these steps:
     Resume    to connection points  retransmit unacknowledged publications and continue
 """
 
-from __future__ import annotations
-
 from cluster.messages.base import Message
 from cluster.messages.membership import Member
 

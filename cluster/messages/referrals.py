@@ -1,7 +1,5 @@
 """Messages with which the coordinator lets connection points refer new subscribers to partner clusters."""
 
-from __future__ import annotations
-
 from cluster.messages.base import Message
 
 

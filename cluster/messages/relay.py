@@ -1,7 +1,5 @@
 """The envelope for messages between connection points. `connection_point/channel.py` describes the protocol."""
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.messages.base import Message

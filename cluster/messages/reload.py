@@ -1,7 +1,5 @@
 """Messages that distribute a reloaded configuration from the coordinator to the connection points."""
 
-from __future__ import annotations
-
 from cluster.messages.base import Message
 
 

@@ -1,7 +1,5 @@
 """The heartbeats and metric reports that every broker process sends to the coordinator."""
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.messages.base import Message

@@ -3,8 +3,6 @@
 The field `query` is an id that the reply echoes. A query is repeated under a new id after a recovery or view change.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

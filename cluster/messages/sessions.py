@@ -3,8 +3,6 @@
 That connection point is called the session's home. See `cluster/coordinator/sessions.py`.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -3,8 +3,6 @@
 Changes use the same lanes as publications, which keeps a client's publications and subscription changes in order.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.messages.base import Message

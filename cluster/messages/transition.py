@@ -15,8 +15,6 @@ The coordinator drives these steps, and the replies are on the right:
     Abort     all slices discard the next view                                                      Settled
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.messages.base import Message

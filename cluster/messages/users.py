@@ -1,7 +1,5 @@
 """Messages that distribute users and permissions from the coordinator to the connection points."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from cluster.messages.base import Message

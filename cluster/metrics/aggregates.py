@@ -3,8 +3,6 @@
 They are computed from each slice's last two reports, using that slice's clock. The autoscaler uses `Signals` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

@@ -10,8 +10,6 @@ The time spent on subscriptions that do not match cannot be attributed, because 
 subscriptions that share a bound.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple

@@ -15,8 +15,6 @@ At each exit point (duplicates are counted separately as `repeated`, and are not
     released = matched + unmatched + rejected
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum

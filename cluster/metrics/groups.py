@@ -1,7 +1,5 @@
 """Convert the status of the worker groups to Prometheus series."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from cluster.messages.documents import GroupStatus

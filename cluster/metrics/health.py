@@ -1,7 +1,5 @@
 """The health verdict as a Prometheus metric."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 

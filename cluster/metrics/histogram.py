@@ -1,7 +1,5 @@
 """Histograms with fixed buckets, which are cheap to update and can be subtracted from each other."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 

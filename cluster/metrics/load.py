@@ -10,8 +10,6 @@ even on a slow machine, such as that of heavy filters, is load in any case.
 `coordinator/demand.py` combines the slices' loads. The costs are fitted to `bench.autoscale`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

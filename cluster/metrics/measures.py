@@ -7,8 +7,6 @@ message, regardless of how many publications the message holds.
 A Report contains totals since the slice started, plus a few minima and maxima over the last interval.
 """
 
-from __future__ import annotations
-
 from collections.abc import MutableSequence
 from operator import itemgetter
 

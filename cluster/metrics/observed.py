@@ -1,7 +1,5 @@
 """The coordinator's snapshot of the cluster, and its counts of view changes, recoveries and scaling operations."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field

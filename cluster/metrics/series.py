@@ -1,7 +1,5 @@
 """Convert a broker process's counters and histograms to Prometheus series."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import accumulate
 from typing import NamedTuple

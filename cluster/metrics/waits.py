@@ -1,7 +1,5 @@
 """Measures what a connection point's clients wait for besides matching: PUBACKs, their own queues, and the disk."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """Shortens MQTT client ids, which may have 65,535 bytes, to the length that the cluster allows."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Final
 

@@ -19,8 +19,6 @@ is a durable session: unacknowledged messages are redelivered under the same pac
 methods, `encode_*` and `puback` are fast paths that return it at once. `login.is_in` means logged in.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ Decoding is strict: a violation of the standard raises ViolationError with the r
 Numbers in brackets refer to MQTT 5.0; 3.1.1 has the same rules.
 """
 
-from __future__ import annotations
-
 from cluster.mqtt import fields
 from cluster.mqtt.packets import (
     BRIDGE_BIT,

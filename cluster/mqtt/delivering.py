@@ -9,8 +9,6 @@ has removed that original, the remaining readings are sent one by one. A deliver
 keeps its packets, so that the client recognises the retransmission.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from functools import partial

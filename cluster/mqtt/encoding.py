@@ -1,7 +1,5 @@
 """Encodes packets as bytes."""
 
-from __future__ import annotations
-
 import struct
 from typing import assert_never
 

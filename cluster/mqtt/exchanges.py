@@ -24,8 +24,6 @@ A *copy* is one of several PUBLISH packets for the same notification, identified
 packet comes from the fast encoder (`plain_delivery.py`). `helpers/empty.py` explains the idiom `x = x or {}`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Iterable, Mapping

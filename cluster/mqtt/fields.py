@@ -5,8 +5,6 @@ value and the next offset, and raises ViolationError if the field is malformed o
 data start with their length in two bytes.
 """
 
-from __future__ import annotations
-
 import re
 
 from cluster.mqtt.reasons import Reason, ViolationError, malformed

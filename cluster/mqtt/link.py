@@ -1,7 +1,5 @@
 """The state that the parts of one MQTT connection share: output buffers and negotiated settings."""
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.helpers.empty import NO_LIST

@@ -4,8 +4,6 @@ A login calls `begin` for CONNECT, `accepted` for each reply of the broker, `res
 are parsed, and `complete` to send CONNACK.
 """
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 from typing import Final
 

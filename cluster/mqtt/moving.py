@@ -4,8 +4,6 @@ The state is pickled, so that a new field cannot be forgotten. Only the objects 
 by those of the other process. The bytes must come from a trusted process (`actors/listener/socket_passing.py`).
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 from typing import Any

@@ -4,8 +4,6 @@
 SUCCESS in packets that cannot carry one.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 import msgspec

@@ -4,8 +4,6 @@ One packet or persistent session may hold a megabyte of filters, which takes sec
 EndTurn after each chunk, and waits for the reply before it parses more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster.mqtt.link import MqttLink

@@ -1,7 +1,5 @@
 """Converts an SDK publication to an MQTT message. `cluster/payloads/` converts in the opposite direction."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -5,8 +5,6 @@ resulting PUBLISH is identical to the one that `delivering.py` and `exchanges.py
 subscriptions share the encoded packets.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict
 from functools import lru_cache

@@ -5,8 +5,6 @@ non-empty payload, and is no status message of a device (`payloads/device_messag
 `reader.py` and `publishing.py`, in half the time. They handle all other reads, including malformed ones.
 """
 
-from __future__ import annotations
-
 import struct
 
 import msgspec

@@ -3,8 +3,6 @@
 An unknown property makes a packet malformed (2.2.2.2). A repeated or out-of-range property is a protocol error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -9,8 +9,6 @@ A retained message is stored under its topic as the key, so the next one on that
 A split message (`cluster/wire/split.py`) takes one sequence number for each reading, and is acknowledged with the last.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable, Iterator

@@ -6,8 +6,6 @@ decodes all other packets. An oversized packet or an invalid first byte is refus
 A protocol violation does not raise an exception. Instead, the last item returned is a BrokenStream.
 """
 
-from __future__ import annotations
-
 from cluster.helpers.empty import NO_DICT
 from cluster.mqtt.decoding import decode, protocol_of
 from cluster.mqtt.fields import text_of

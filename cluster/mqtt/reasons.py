@@ -1,7 +1,5 @@
 """MQTT 5 reason codes, and the error for protocol violations."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from cluster.errors import CodecError

@@ -11,8 +11,6 @@ messages of a connection that has ended.
 PUBCOMP is sent only after the packet identifier is deleted from disk, since the client may then reuse it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from zlib import crc32
 

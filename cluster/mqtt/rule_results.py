@@ -4,8 +4,6 @@ A reading that passes through a rule keeps its payload, so a rule can thin out a
 Any other result becomes JSON, as printed by `kittiwake sub`, because MQTT 3.1.1 has no properties for its metadata.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -12,8 +12,6 @@ A durable session stores only filters. To restore a persistent session, the clie
 embedded in the filter, in an `or` branch that is never true.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping

@@ -15,8 +15,6 @@ If several are used, all must match. One of the filters may end with `then` and 
 `$share/GROUP/`. The whole text identifies the subscription, so a different filter creates a different subscription.
 """
 
-from __future__ import annotations
-
 import re
 from urllib.parse import unquote
 

@@ -4,8 +4,6 @@ A new subscription gets all matching metrics as retained messages, and afterward
 QoS 0 and are never queued. Filters and permissions see the attributes `topic` and `value`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from operator import attrgetter
 

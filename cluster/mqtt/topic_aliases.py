@@ -1,7 +1,5 @@
 """The topic aliases that the broker assigns in the PUBLISH packets to one client."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cluster.mqtt.packets import PublishPacket

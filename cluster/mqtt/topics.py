@@ -8,8 +8,6 @@ One attribute per topic level would be exact. But it would add four or five attr
 not match SDK publications.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TypeGuard
 

@@ -5,8 +5,6 @@ device then gets `1` or `0`, as if retained, and each change. The subscription i
 permission to receive, and exists only so that a persistent session stores it.
 """
 
-from __future__ import annotations
-
 from cluster.helpers.empty import NO_DICT
 from cluster.language.printer import literal_text
 from cluster.mqtt.link import MqttLink

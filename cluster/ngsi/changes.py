@@ -1,7 +1,5 @@
 """Applies an update to an entity, and records what the update changed."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -3,8 +3,6 @@
 The structures are immutable, and their JSON encoding is the stored format of an entity.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

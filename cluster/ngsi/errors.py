@@ -1,7 +1,5 @@
 """The error responses of NGSI-v2."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cluster.errors import KittiwakeError

@@ -5,8 +5,6 @@ the data: a comparison with an array tests each element, `!=` is true for a valu
 compared as times.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 import re

@@ -4,8 +4,6 @@ Every kind of geometry is validated and stored, but queries are exact only for p
 its bounding box. If that touches the query's, the query fails, rather than use a point that stands for the shape.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

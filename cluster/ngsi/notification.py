@@ -4,8 +4,6 @@ A macro such as `${temperature}` in `httpCustom` is replaced once, and its value
 A value can therefore not change the structure of the request.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple

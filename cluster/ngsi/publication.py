@@ -6,8 +6,6 @@ whole change as JSON, from which the server restores the entity and builds notif
 A *queue* holds notifications until they are sent to their endpoint; see `Subscription.queues`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from typing import Any, Final

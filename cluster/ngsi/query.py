@@ -1,7 +1,5 @@
 """Selects and sorts entities. Queries and subscriptions use the same selection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Annotated, Any, Final

@@ -1,7 +1,5 @@
 """The representations of entities and entity types in responses and notifications."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Literal
 

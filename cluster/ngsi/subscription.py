@@ -1,7 +1,5 @@
 """The fields of an NGSI-v2 subscription, and their validation."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Validates the identifiers, values, dates, services and service paths of NGSI-v2."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from typing import Any, Final, TypeVar

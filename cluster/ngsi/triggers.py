@@ -4,8 +4,6 @@ The decision is made once, before the change is published, and travels in the pu
 subscription, or a restart, therefore cannot alter which changes were notified.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from cluster.helpers.quota import may_take

@@ -10,8 +10,6 @@ those exit points had replaced are deleted too. Two file locks show what is stil
 A writer whose files and locks are in another folder is found by its record in the log (`pairing.py`).
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 from contextlib import suppress

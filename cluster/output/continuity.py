@@ -13,8 +13,6 @@ No writer takes over such a log, because a new term would hide this evidence, an
 starting broker first rebuilds the manifest of a local log.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads the credentials for object storage, without loading pyarrow."""
 
-from __future__ import annotations
-
 import configparser
 import os
 

@@ -5,8 +5,6 @@ larger, so they are decoded in batches sized from the manifest's memory statisti
 statistics, and are decoded a few rows at a time.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager

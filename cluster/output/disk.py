@@ -7,8 +7,6 @@ LocalDisk is a local folder. The other implementations are in `remote_disk.py`, 
 `actors/storage/store_disk.py`. They are imported only when needed, so that taking a lock does not load pyarrow.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

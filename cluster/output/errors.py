@@ -1,7 +1,5 @@
 """Exceptions of the matched output log."""
 
-from __future__ import annotations
-
 from cluster.errors import KittiwakeError
 
 

@@ -8,8 +8,6 @@ An expression is computed row by row from only the attributes that it reads, and
 Results use three-valued (Kleene) logic: a row that is neither true nor false is unknown.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 from functools import cached_property

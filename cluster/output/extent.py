@@ -6,8 +6,6 @@ A rename updates the record atomically, and needs no space. The record may lag b
 them, so a torn write raises no alarm. Backups omit it, and a log without one is taken as it is.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Identifies the machine's boot. Unlike `disk.py`, this module does not need pyarrow."""
 
-from __future__ import annotations
-
 import secrets
 import subprocess
 from contextlib import suppress

@@ -10,8 +10,6 @@ A restored log reuses the offsets that the original log assigned after the backu
 former ID only for the rows that both logs share.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping
 

@@ -12,8 +12,6 @@ Two clusters must never write a log at once, so a successor first probes for a r
 needs neither equal clocks nor writes while the cluster is idle.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import socket

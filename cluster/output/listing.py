@@ -4,8 +4,6 @@ One recursive listing shows the log's IDs and the manifests of all slots. A mani
 shows that it has changed, so polling a log without new rows takes one request, however many readers share the listing.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -10,8 +10,6 @@ The next writer assumes a loss if it finds a file without the current boot id. A
 is the same, and the operating system still has all appended rows.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 

@@ -11,8 +11,6 @@ file; it rolls to another when the file grows long. Only the highest-named file 
 effect.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from dataclasses import dataclass, field

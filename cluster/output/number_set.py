@@ -1,7 +1,5 @@
 """A compressed set of offsets or sequence numbers, for finding duplicates and gaps."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 

@@ -11,8 +11,6 @@ The locks of such a log are in the data directory too, so a command that reaches
 them. The log itself therefore records its writer, until that has sealed all rows and closed.
 """
 
-from __future__ import annotations
-
 import zlib
 from contextlib import suppress
 

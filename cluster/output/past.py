@@ -10,8 +10,6 @@ The last row of each decoded batch is merged even if it does not match, as a *pr
 advances the offsets, so that a read in which nothing matches still ends after a bounded amount of work.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

@@ -3,8 +3,6 @@
 The attributes are grouped by type, because the output does not keep their order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

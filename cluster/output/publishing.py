@@ -9,8 +9,6 @@ it. Nothing that a writer sends there can therefore be allowed to do harm at any
   segments of its own or an earlier term. No later manifest can list any of those files.
 """
 
-from __future__ import annotations
-
 from cluster.output.continuity import segment_files
 from cluster.output.disk import Disk, write_whole
 from cluster.output.errors import ObjectStorageError

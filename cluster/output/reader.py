@@ -9,8 +9,6 @@ A reader needs no running cluster, only each slot's newest manifest. If compacti
 reloads the manifest and reads the same rows from the merged segment. Rows deleted by retention raise OffsetsGoneError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path

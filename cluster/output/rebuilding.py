@@ -5,8 +5,6 @@ Superseded and unreadable segments are renamed, and never deleted. Checksums com
 manifest, and otherwise from the files as they are.
 """
 
-from __future__ import annotations
-
 import time
 import zlib
 from contextlib import suppress

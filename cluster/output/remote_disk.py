@@ -4,8 +4,6 @@ These file systems have no fsync or append: a file appears whole when it is sync
 They therefore never hold write-ahead files.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from functools import partial

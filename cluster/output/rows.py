@@ -3,8 +3,6 @@
 Columns are built from raw buffers, because pyarrow's own conversion parses decimals as text and imports pandas.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
 from decimal import Decimal

@@ -3,8 +3,6 @@
 This module does not need pyarrow.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 

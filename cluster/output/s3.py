@@ -6,8 +6,6 @@ The URI holds all settings, so that it can be passed to a Spark worker. All para
 `credentials_file`, the AWS SDK looks for credentials in the environment, `~/.aws/credentials` and the instance's role.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator, Mapping

@@ -23,8 +23,6 @@ Each attribute appears in only one column. The partition column `date`, the UTC 
 folder name instead of the file.
 """
 
-from __future__ import annotations
-
 from datetime import date, timedelta
 
 import pyarrow as pa

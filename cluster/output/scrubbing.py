@@ -5,8 +5,6 @@ other files are verified once a day, newest first. A damaged segment stays in th
 and restoring an intact copy repairs it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ on whole columns of many records at once, and only the attributes are decoded ro
 steps of one or two milliseconds, so that it does not stall the exit point's state machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from operator import attrgetter

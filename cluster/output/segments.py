@@ -6,8 +6,6 @@ A segment is written under a temporary name starting with `_`, which Spark ignor
 then may a manifest list it. Names are never reused. Only one row group and the encoded file are in memory at a time.
 """
 
-from __future__ import annotations
-
 import io
 import zlib
 from collections.abc import Callable, Iterable, Iterator

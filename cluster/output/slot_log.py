@@ -11,8 +11,6 @@ Object storage has no lock. A cluster with a store therefore commits to a manife
 itself, and publishes copies of that manifest for readers (`publishing.py`).
 """
 
-from __future__ import annotations
-
 import time
 import zlib
 from collections.abc import Callable, Iterable

@@ -19,8 +19,6 @@ the state on disk after a failed sync is unknown. With a store, an error of the 
 retried.
 """
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """Selects the rows of the matched output that a subscriber would receive."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

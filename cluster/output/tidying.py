@@ -9,8 +9,6 @@ small only if its file size, row count and decoded size all are. Rows are copied
 segments are skipped and reported.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Iterator

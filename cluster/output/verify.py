@@ -9,8 +9,6 @@ has stopped cleanly, because the slot may never get another one.
 A log that is being written may show temporary notes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple

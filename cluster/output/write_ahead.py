@@ -15,8 +15,6 @@ Each writer of a slot has a higher term than its predecessor, and its first file
 continues. Rows from earlier terms at or after that offset came from a superseded writer, and are discarded.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 import zlib

@@ -4,8 +4,6 @@ Both decoders reject duplicate keys and trailing bytes. That makes it safe to de
 ensures that a subscriber's decoder finds the same values as the broker.
 """
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Callable

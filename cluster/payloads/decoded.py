@@ -4,8 +4,6 @@ A decoder returns a *document*: a scalar, a list or a dict as in JSON, or a `Dec
 a sequence of readings.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final, NamedTuple
 

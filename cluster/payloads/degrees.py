@@ -1,7 +1,5 @@
 """Parses latitudes and longitudes that are written as text, or as a pair in one field."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -7,8 +7,6 @@ change what subscribers and sinks receive. Ordinary readings have no mark.
 The functions take a publication or a row of the matched output from which the content has not been removed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The table that gives fixed sensors a position and other attributes. `cluster/readings/devices.py` reads its file."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -6,8 +6,6 @@ If it has several readings, `temp` is the newest value, and `0.temp`, `1.temp` a
 records which names hold the same value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import reduce

@@ -5,8 +5,6 @@ shortest list first. A waveform of a thousand samples therefore displaces neithe
 coordinates. An empty list or object counts as the shortest list, and is recorded in EMPTY.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain

@@ -5,8 +5,6 @@ must decode completely. Text is taken for the InfluxDB line protocol or Ultralig
 their syntax and at least one number.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Pauses Python's cycle collector during work that allocates many containers and no cycles."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 from functools import wraps

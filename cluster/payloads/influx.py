@@ -4,8 +4,6 @@ The available parsers reject a whole line for one bad field such as `nan`, and d
 permission must see. The grammar is small enough for a few regular expressions.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 This implements a payload rule's `attributes`, `numbers` and `timezone`. `positions.py` chooses `lat` and `lon`.
 """
 
-from __future__ import annotations
-
 import re
 import zoneinfo
 from collections.abc import Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ coordinate's name, such as `gps.lat` and `gps.lng`. A path that is listed for bo
 the pair. `geo.is_position` decides whether a pair is usable.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ Each preset maps what its source sends to the names that the map reads by defaul
 and `pm10` and `pm25` for particulate sensors. A gateway's position is never used as the position of a device.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 

@@ -14,8 +14,6 @@ the payload, after `topic` and the captured topic levels. Simple JSON takes the 
 through a `Collector`. With `traces`, that also records *copies*: pairs of names that hold the same value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from itertools import islice

@@ -11,8 +11,6 @@ depend on a device's clock. The output's column `time_published` counts only on 
 it, and it depends on how the publisher batches. `spark/jobs/readings.py` has the same definition for Spark.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final

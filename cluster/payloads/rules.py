@@ -5,8 +5,6 @@ root: uplink_message.decoded_payload    the path to the readings in a payload
 value: "{name}"                         the attribute name for a scalar payload, here taken from the topic
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

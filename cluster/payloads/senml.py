@@ -8,8 +8,6 @@ A record has a name `n`, unit `u`, time `t`, sum `s`, and a number `v`, string `
 `[{"bn": "roof/", "n": "temp", "u": "Cel", "v": 20}]` yields device = "roof", temp = 20 and temp.unit = "Cel".
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from cluster.payloads.decoded import BROKEN, DecodedReadings, Measured, Pairs, UndecodableError, check_count

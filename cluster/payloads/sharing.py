@@ -1,7 +1,5 @@
 """Works out which attributes of a reading share one value of the payload, such as `temp` and `1.temp`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 

@@ -10,8 +10,6 @@ Payloads are decoded before they are authorised, so declarations are stored per 
 rename another user's metrics. When the store is full, the user who occupies most of it loses the oldest declarations.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections import Counter

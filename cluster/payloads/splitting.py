@@ -5,8 +5,6 @@ element, and several JSON objects in a row count as a list. With a `root`, the l
 rest of the payload is the *envelope* that its readings share.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from cluster.helpers.cut_lists import is_in_list

@@ -6,8 +6,6 @@ payload stays undecodable, because its last number may be cut short. For example
 as `{"t": NaN, "rh": 40, "p": NaN}`.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -4,8 +4,6 @@
 protocol has no types, so values that are clearly numbers become numbers.
 """
 
-from __future__ import annotations
-
 import re
 
 from cluster.helpers.timestamps import seconds_at

@@ -3,8 +3,6 @@
 Recording a sample is cheap. The search for a setting that would read it runs only when an operator asks.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from contextlib import suppress

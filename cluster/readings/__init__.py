@@ -28,8 +28,6 @@ docs/reference/input-files.md.
     limits        limit values, and the group to which a reading belongs
 """
 
-from __future__ import annotations
-
 from cluster.readings.formats import FORMATS, open_readings
 from cluster.readings.generator import CityGenerator
 from cluster.readings.madrid import MadridYear

@@ -5,8 +5,6 @@ and `1,234` next to `78,1` is 1.234. `Evidence` counts the cells' *shapes* (lexi
 from the counts, and `Column` parses the cells.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import re

@@ -4,8 +4,6 @@
 the pipe is idle for PIPE_SILENCE_S). `blocks` then streams the whole text in blocks of complete lines.
 """
 
-from __future__ import annotations
-
 import codecs
 import copy
 import gzip

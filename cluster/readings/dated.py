@@ -3,8 +3,6 @@
 `kittiwake replay` publishes these readings, and `kittiwake check` tests them, so both agree with the broker.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter

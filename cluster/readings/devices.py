@@ -5,8 +5,6 @@ Every connection point therefore uses the same table, also on another machine or
 used is an error, because its device would otherwise be missing from the map without notice.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

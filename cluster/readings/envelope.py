@@ -1,7 +1,5 @@
 """Reads one publication as JSON: its attributes, or a line from `kittiwake sub --envelope`."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from typing import IO, Any

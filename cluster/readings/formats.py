@@ -1,7 +1,5 @@
 """Opens a path as a source of publications, in a given or detected format."""
 
-from __future__ import annotations
-
 import io
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Keeps text from being run as a formula when a spreadsheet opens a CSV file."""
 
-from __future__ import annotations
-
 import re
 
 # In many locales spreadsheets split at semicolons and ignore the quotes, so a cell can start after any separator.

@@ -8,8 +8,6 @@ by NO), weekends, seasons, a city-wide wind that dilutes pollutants, rain that w
 autoregressive noise per station. A seed gives the same readings on every platform.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Iterator

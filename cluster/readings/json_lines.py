@@ -4,8 +4,6 @@ A line gives the attributes that it would give as an MQTT payload with `split`: 
 names, and a line that is a list of objects or a SenML pack has several readings.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

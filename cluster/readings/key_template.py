@@ -1,7 +1,5 @@
 """Expands the key template of `kittiwake pub` and of HTTP, in which `{NAME}` is replaced by an attribute's value."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from functools import lru_cache

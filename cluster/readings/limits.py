@@ -1,7 +1,5 @@
 """Limit values as the map and the analyses use them. `cluster/config/limits.py` defines and loads them."""
 
-from __future__ import annotations
-
 from cluster.config.limits import Averaging, Coverage, Limit, Limits, limits_from, load_limits
 from cluster.language.normal import Value
 from cluster.readings.reading import station_name

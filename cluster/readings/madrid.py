@@ -21,8 +21,6 @@ zone, but they follow Madrid's civil time (CET/CEST): the weekday morning peak o
 same time as `H02`. In October, the repeated hour appears once, and `H03` is two hours after `H02`.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import itertools

@@ -3,8 +3,6 @@
 Up to CHUNK_READINGS are sorted in memory. Beyond that, sorted chunks are spilled to a temporary file and merged.
 """
 
-from __future__ import annotations
-
 import heapq
 import marshal
 import tempfile

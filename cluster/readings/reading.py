@@ -6,8 +6,6 @@ Otherwise each numeric attribute is a reading, except those named in ReadingColu
 `cluster/payloads/reading_time.py` defines a reading's time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal, NamedTuple
 

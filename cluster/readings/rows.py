@@ -8,8 +8,6 @@ field. A row that spans lines is therefore accepted only if its quoting is well-
 numbers themselves.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The interface of a publication source, the report of a pass over it, and helpers for gzipped files."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import zlib

@@ -9,8 +9,6 @@
     decimals    from the column's unambiguous cells, or else from those of the other columns
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections import Counter

@@ -5,8 +5,6 @@ and summary rows are reported and skipped. A cell that does not match its column
 reported with its line number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import cast

@@ -4,8 +4,6 @@ Files have forms that a broker cannot accept from a device, because only the who
 dates in any order, dates as bare digits, and a time that is spread over several columns.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import time

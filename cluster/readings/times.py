@@ -1,7 +1,5 @@
 """Detects the format and range of the timestamps in a file of readings, including the order of a date's parts."""
 
-from __future__ import annotations
-
 import math
 import re
 import time

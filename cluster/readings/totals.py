@@ -11,8 +11,6 @@ In a column of dates, a longer label such as "Total March" counts too, and the r
 Candidates are therefore held back until the next reading or the end of the file.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Validates and flattens attribute values that are read from files."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ The homes follow from the slots alone, so that all conditions and devices agree 
 are only a goal: a reading goes to whichever part has its bucket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import cache
 

@@ -4,8 +4,6 @@ Each key keeps its times, and its newest reading is evaluated again. The results
 the active alarms before and after it, so an alarm that still holds emits nothing and keeps its `since`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

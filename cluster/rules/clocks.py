@@ -6,8 +6,6 @@ time without clock steps and outages. Between readings, the key's time advances 
 `stamp_us` is a reading's timestamp, `now_us` the rule time, and `wall_us` the time on the broker's wall clock.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.helpers.timestamps import EARLIEST

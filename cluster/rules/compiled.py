@@ -8,8 +8,6 @@ Unlike in a filter, coordinates that are no position (`geo.is_position`) count a
 unknown, and the functions of earlier readings remember neither coordinate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -16,8 +16,6 @@ An empty list can end a condition, because `any` is false for it and `all` is tr
 cells would otherwise raise `all(cells) < 3`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -11,8 +11,6 @@ A rule runs only for the publications that match its filter. Filters that *selec
 attributes, such as `device == "a"` and `device == "b"`, never match together, so only the dearest selection counts.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterable, Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Reads and writes the durations in a rule, such as `10m` or `1h30m`."""
 
-from __future__ import annotations
-
 import re
 
 from cluster.helpers.duration import UNITS

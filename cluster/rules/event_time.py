@@ -19,8 +19,6 @@ event-time.md defines the behaviour.
 broker's wall clock (`wall_us`) without its steps and outages. See `clocks.py`.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import heapify, heappop, heappush

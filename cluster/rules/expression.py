@@ -14,8 +14,6 @@
 `compiled.py` evaluates the nodes.
 """
 
-from __future__ import annotations
-
 from cluster.language.expression import (
     ConditionNode,
     Node,

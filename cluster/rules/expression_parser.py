@@ -4,8 +4,6 @@ An expression ends at the first token that cannot continue it, so the option nam
 words. A token is (kind, value, position), and `at` is the next token's index.
 """
 
-from __future__ import annotations
-
 from cluster.errors import FilterError
 from cluster.language import tree
 from cluster.language.expression import (

@@ -20,8 +20,6 @@ has no outages. Three scales of time therefore meet here. They are equal until t
     a key's time = wall-clock time - `Timeline.shift_us`    the scale of the key's state (its row)
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

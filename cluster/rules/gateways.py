@@ -11,8 +11,6 @@ The caller converts all times to one scale, the *rule time*: the broker's wall c
 end of the oldest open period, `clock_us` the present, and `accepted_us` the time at which a gateway got a reading.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

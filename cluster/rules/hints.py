@@ -5,8 +5,6 @@ each comparison as a linear combination, and uses what is known about functions 
 `last(x)` equals x, `max(x)` is at least x, and `min(x)` is at most x.
 """
 
-from __future__ import annotations
-
 import difflib
 import math
 import re

@@ -7,8 +7,6 @@ same key, but 1 and true do not.
 The grid covers the whole earth. All cells have the same height, and are square at the middle latitude of their row.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any

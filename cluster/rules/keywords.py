@@ -4,8 +4,6 @@ Each rule has a TypedDict of its keywords, so that editors can complete them and
 combinations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Required
 

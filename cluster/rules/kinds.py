@@ -1,7 +1,5 @@
 """Chooses the implementation of a parsed rule, and the result types that describe its state."""
 
-from __future__ import annotations
-
 from cluster.language.context import Context
 from cluster.rules.condition import ConditionRule
 from cluster.rules.only import OnlyRule

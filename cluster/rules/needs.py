@@ -1,7 +1,5 @@
 """What a rule needs from a reading: which attributes, of which types, and in which order of time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ Before a key's first result, `told(x)` is unknown. The first reading with a usab
 A number also replaces a baseline that is not a number, such as "unavailable", which no number can be compared to.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

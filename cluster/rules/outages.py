@@ -4,8 +4,6 @@ A reading that was accepted before or during an outage is retransmitted after it
 Its timers must count none of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 OUTAGES_MAX = 16

@@ -15,8 +15,6 @@ the lifetime, when it stores a durable subscription.
 `parser.py` builds a ParsedRule from text, and `keywords.py` from Python keyword arguments.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 import msgspec

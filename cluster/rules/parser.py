@@ -1,7 +1,5 @@
 """Parses the text of a rule, the part of a subscription after `then`, into a `ParsedRule`."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any
 

@@ -5,8 +5,6 @@ per-publisher order. No reading is dropped, except that `latest` keeps only the 
 `spans.py` defines the periods.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

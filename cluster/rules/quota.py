@@ -1,7 +1,5 @@
 """The `at_most` rule: passes the first N readings per key in each period. `spans.py` defines the periods."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster.language.context import Context

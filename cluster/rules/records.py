@@ -14,8 +14,6 @@ readings and timers) are appended, and are replayed on load. A new snapshot is w
 row, so the records take at most twice the size of the state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

@@ -8,8 +8,6 @@ A counter's step between two readings belongs to the period of the later reading
 periods add up to the total.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -6,8 +6,6 @@ Rows are serialised directly as msgpack arrays. The tag in the first element ide
 change to a row's fields needs a new tag, unless it appends one with a default. Timers are plain fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from math import inf
 from typing import Any

@@ -19,8 +19,6 @@ minus the *skew*: the sum of the wall clock's jumps (`step`) and, for some rules
 is set forward by an hour, the skew grows by an hour, so no timer fires early.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from heapq import heapify, heappop, heappush
 from itertools import chain

@@ -1,7 +1,5 @@
 """The stored form of a rule's state, and the replay of the inputs that were logged after it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from hashlib import sha256
 

@@ -6,8 +6,6 @@ A *side topic* is one on which a device sends or receives such messages. A *hear
 response. A device that sends only those is not watched for silence, so the subscriber is warned.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

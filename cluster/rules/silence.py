@@ -6,8 +6,6 @@ WATCHED    -- a key that is not expected begins with a message that is no readin
 UNWATCHED  -- a reading --> WATCHED
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

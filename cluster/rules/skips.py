@@ -1,7 +1,5 @@
 """The reasons for which a rule skips a reading, and the counts of skipped readings that are yet to be reported."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

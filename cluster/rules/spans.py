@@ -7,8 +7,6 @@ a period longer than an hour follows the local clock, so a local day has 23 or 2
 of up to an hour keeps its length, so the hour that repeats in autumn is a period of its own.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime, timedelta
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError

@@ -1,7 +1,5 @@
 """Splits the text of a subscription into its filter and the optional rule after `then`."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -7,8 +7,6 @@ A reading may have an attribute of the same name, so only the Publish frame make
 see frames. For its report, the JSON is therefore *unpacked* into an array, which no client can publish.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Any
 

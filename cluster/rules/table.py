@@ -14,8 +14,6 @@ Each loss is reported by a "full" result. A loss that can recur with every readi
 count.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any

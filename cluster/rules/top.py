@@ -11,8 +11,6 @@ time the number of candidates has doubled, so the cost per reading is O(log n) a
 With `top 1 by x desc`, the values 5, 9, 7 leave the candidates 9 and 7: the 7 leads once the 9 has expired.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Mapping
 from typing import Any

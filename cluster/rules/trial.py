@@ -8,8 +8,6 @@ With `at`, the keys' clocks may disagree, so elapsed time comes from the steps o
 B 03:00 and A 10:05, five minutes have elapsed, not seven hours. B was silent for them, so its timers fire up to 03:05.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -17,8 +17,6 @@ A value then leaves the window up to 1/BUCKETS of the window's length late, and 
 Each accumulator's `size` estimates its memory in bytes. Tests compare the estimates with `tracemalloc`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -7,8 +7,6 @@ around it, which are the only ones whose alarm it can change.
 A result names its zone, which becomes the last part of its key, and has the zone's name and properties as attributes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

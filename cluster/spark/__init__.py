@@ -33,8 +33,6 @@ Requires the `spark` extra.
     pipeline/     loads the log into typed Delta Lake tables
 """
 
-from __future__ import annotations
-
 from cluster.spark.attributes import flag, number, text
 from cluster.spark.frames import follow, read
 from cluster.spark.java import find_java

@@ -6,8 +6,6 @@ The matched output stores attributes by type, so a sensor that sends 20 and then
 `numbers`. Each column is named after its attribute, unless the name is itself given as a column.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Callable, Sequence

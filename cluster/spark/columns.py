@@ -5,8 +5,6 @@ bigint, numbers map<string,double>")`) selects columns like the `columns` option
 which Spark does not push down to Python sources.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 The column `strings` must still have the attribute CONTENT, the encoded MQTT message (`cluster/wire/content.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from pyspark.sql import Column

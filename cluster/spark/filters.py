@@ -5,8 +5,6 @@ predicate is the first non-null of its tests on the maps. Numbers are compared a
 Spark's own comparison of an integer with a double would round the integer.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Callable

@@ -7,8 +7,6 @@ Both use the `kittiwake` data source; pass `columns` for speed, because Spark do
 sources. `read` can also use Spark's own Parquet reader, which works from Spark 3.5 and needs nothing on the executors.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 from collections.abc import Mapping, Sequence

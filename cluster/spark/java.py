@@ -8,8 +8,6 @@ start. `java_home` therefore creates a temporary JAVA_HOME whose `bin/java` scri
 for every runtime, because Spark needs the module only for linear algebra.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

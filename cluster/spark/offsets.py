@@ -6,8 +6,6 @@ so a slot added by a scale-out is read from its first row.
 Spark saves a position as JSON, together with the log's ID: `{"0": 1200, "1": 800, "log": "5f1c9a0b7d3e2468"}`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

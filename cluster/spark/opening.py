@@ -1,7 +1,5 @@
 """Opens the log for a query and applies the query's options to its manifest, for both of Spark's readers."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 

@@ -1,7 +1,5 @@
 """Parses and validates the options of the `kittiwake` data source."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Mapping, Sequence

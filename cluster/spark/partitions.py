@@ -4,8 +4,6 @@ If compaction replaces a segment after planning, the task reads the same rows fr
 retention fail the query, unless failOnDataLoss is false.
 """
 
-from __future__ import annotations
-
 import logging
 import operator
 from collections.abc import Iterator, Sequence

@@ -6,8 +6,6 @@ Spark therefore decides only the positions for which rounding cannot matter. The
 are on the boundary or within nanometres of it, and asks the reference.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from itertools import pairwise

@@ -5,8 +5,6 @@ the row's position, so a repeated batch must have the same rows in the same orde
 instance, because the broker and its subscribers keep state for every instance.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from typing import Any

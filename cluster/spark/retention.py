@@ -4,8 +4,6 @@ Spark also accepts `90 days`, `INTERVAL 90 DAYS` and `interval 1 day 12 hours`. 
 the first two, and one day for the third, so it would delete files and versions that the table's owner wants to keep.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 The driver takes the list of files from the manifest, because the folder also contains uncommitted and replaced ones.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -10,8 +10,6 @@ module starts the JVM, it also departs from Spark's defaults in that:
 * local Python workers use this interpreter and this copy of the `cluster` package.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -11,8 +11,6 @@ Rows lost to retention or corruption fail the query, unless failOnDataLoss is fa
 Requires Spark 4.2 or later, and this package on the executors. `writer.py` is the way back to the broker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import cached_property, partial
 from typing import Any

@@ -5,8 +5,6 @@ the endpoint and the credentials of the driver. The pyspark package has no `s3a`
 which pyarrow downloads and uploads.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Reads a Delta table without Spark's connector: deltalake lists a version's files, and Spark reads them as Parquet."""
 
-from __future__ import annotations
-
 import atexit
 import json
 from pathlib import Path

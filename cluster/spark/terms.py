@@ -4,8 +4,6 @@ A value's type is known only per row, so a value is a struct with the fields of 
 and an integer has both `n` and `i`. No expression can fail, whether or not Spark is in ANSI mode.
 """
 
-from __future__ import annotations
-
 from cluster.language import expression as nodes
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST
 from cluster.spark.attributes import literal

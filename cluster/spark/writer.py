@@ -7,8 +7,6 @@ The tasks send their rows to the driver, which publishes them. The tasks cannot 
 or a micro-batch, and then divide the rows differently. The rows stay in Arrow's format, whose timestamps are in UTC.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path

@@ -10,8 +10,6 @@ Files:
     matched_disk     an in-memory model of the matched output's logs
 """
 
-from __future__ import annotations
-
 from cluster.testing.local_cluster import LocalCluster
 
 __all__ = ["LocalCluster"]

@@ -4,8 +4,6 @@
 lanes never lose messages; reconnection is the job of `wire/lane.py`, which has its own tests.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

@@ -13,8 +13,6 @@ Delivery, ordering and acknowledgements are the same as in a real cluster; speed
 modelled. Requires the `testing` extra.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine

@@ -4,8 +4,6 @@ Appended rows survive the death of a slice, like a write to a file. They become 
 `sync`, after which the exit point receives Stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from heapq import merge

@@ -5,8 +5,6 @@ SQLite store (`actors/storage/session_store.py`) compare it with this model. `co
 each kind of write.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 

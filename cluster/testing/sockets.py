@@ -1,7 +1,5 @@
 """The loopback ports of a `LocalCluster`, which bridge TCP clients to in-process connections."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Loads the users of a local cluster from a users file or from equivalent dicts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

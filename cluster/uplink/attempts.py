@@ -11,8 +11,6 @@ After IDLE_AFTER_BREAKS such failures, each new connection sends nothing for IDL
 is at fault, and the item is no longer suspected.
 """
 
-from __future__ import annotations
-
 from cluster.helpers.failure_policy import FailurePolicy
 from cluster.uplink.ends import RECONNECT, RETRY_S, Destination
 

@@ -1,7 +1,5 @@
 """Login, heartbeats and framing for an uplink's connections to Kittiwake brokers, both source and destination."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from itertools import count
 

@@ -9,8 +9,6 @@ keep the machine's own time if that is possible, and carry the largest error tha
 a boot that ran for an hour between 10:00 and 15:00, with its clock in 1970, is taken to start at 12:00, ± 2 hours.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

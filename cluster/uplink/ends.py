@@ -4,8 +4,6 @@ Each end is the client side of a protocol as a state machine, with bytes in and 
 successive connections to its broker. Times named `uptime_us` are on a monotonic clock.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 

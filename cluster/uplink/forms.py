@@ -6,8 +6,6 @@ at that moment apply:
     privacy rules -> remaining expiry -> topic prefix -> stamp
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

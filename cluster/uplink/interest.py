@@ -6,8 +6,6 @@ branch of the interest before an outage is *awaited*: the readings that match it
 destination wants that branch again, or until the uplink has been connected for the grace period.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -17,8 +17,6 @@ the order of arrival. Its *form* is what remains to be sent after the privacy ru
 `Leaves`, `Withheld`, or None if it has expired. The *running time* is the machine's total uptime over all its boots.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from cluster.language import normal_matches

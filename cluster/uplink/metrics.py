@@ -1,7 +1,5 @@
 """The Prometheus metrics of a process that runs uplinks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 
 from cluster.metrics.catalogue import PREFIX, Kind, Metric

@@ -9,8 +9,6 @@ times. It must never get another number, and its number must never go to another
 disk would reuse numbers, so each process first finishes the numbered readings, and then uses an instance of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ A rule at the destination asks for that before it fires a timer on forwarded rea
 The answer waits until the backlog has drained, and until everything sent before it has been acknowledged.
 """
 
-from __future__ import annotations
-
 from cluster.uplink.ends import Destination, Source
 from cluster.uplink.store import OutboxState
 

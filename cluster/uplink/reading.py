@@ -1,7 +1,5 @@
 """A reading on its way through an uplink, and the interface of the privacy rules that apply to it."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 import msgspec

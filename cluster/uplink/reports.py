@@ -4,8 +4,6 @@ A report is a rule that aggregates readings per key and period. The destination 
 partial aggregates (`summaries.py`) instead of every reading.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 from typing import Any, NamedTuple

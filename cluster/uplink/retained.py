@@ -12,8 +12,6 @@ When the destination loses its state, the fingerprints are deleted, so that ever
 If a message was split into several readings, they are all forwarded under its key, so the last one stays retained.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 

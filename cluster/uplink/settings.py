@@ -3,8 +3,6 @@
 The docstrings have the form that `cluster/config/sections.py` describes.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from msgspec import Meta

@@ -4,8 +4,6 @@ A notification is acknowledged only after the outbox has stored it, together wit
 A notification that is delivered again is recognised by that position.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

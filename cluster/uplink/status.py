@@ -1,7 +1,5 @@
 """The state of an uplink, for programs and as lines for people."""
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.helpers.quantities import duration_text, size_text

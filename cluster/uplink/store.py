@@ -1,7 +1,5 @@
 """What an uplink keeps on disk, and the interface of that disk. Fields may only be appended to these structs."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol

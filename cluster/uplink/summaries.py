@@ -12,8 +12,6 @@ summary is *open* while it takes readings. It is then numbered like a reading, a
 The raw readings are gone, so new privacy rules cannot be applied to a summary. It is discarded instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from zlib import crc32

@@ -1,7 +1,5 @@
 """Token-bucket rate limits for publishing and for failed logins."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

@@ -7,8 +7,6 @@
 Any other response counts as a failure of the directory, and the login is refused.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Final, NamedTuple
 from urllib.parse import urlsplit

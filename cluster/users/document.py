@@ -11,8 +11,6 @@ The file is fully validated when it is read, so connection points can trust the 
 the file, the line and the key.
 """
 
-from __future__ import annotations
-
 import difflib
 import re
 import stat

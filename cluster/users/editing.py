@@ -7,8 +7,6 @@ for example through a YAML alias.
 PyYAML represents a mapping as a list of (key node, value node) pairs. Its *flow style* is the form `{a: 1, b: 2}`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

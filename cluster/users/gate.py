@@ -27,8 +27,6 @@ passed, because a guesser need not wait for the check: a cached password would h
 All failed logins get the same message, which prevents user enumeration. The caller makes them take the same time.
 """
 
-from __future__ import annotations
-
 import hmac
 import math
 from collections.abc import Collection

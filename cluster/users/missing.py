@@ -13,8 +13,6 @@ The reader of the file remembers whom it has listed. From that and the file, `fo
 any ban, in attributes. A running cluster of an earlier release would refuse further fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from hashlib import sha256
 

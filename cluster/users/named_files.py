@@ -4,8 +4,6 @@ Other programs write these files, and a failed download can leave one empty. Tha
 disabling a user or the cluster from starting, so the last good contents are used instead.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from cluster.errors import ConfigError

@@ -4,8 +4,6 @@ A user owns the client ids `NAME` and `NAME/...`, so a stored session's client i
 dictate a user name that contains a slash, so `/` and `%` in the name are percent-encoded inside a client id.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

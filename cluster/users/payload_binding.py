@@ -9,8 +9,6 @@ Names are searched in the top-level object and in each object on the path to the
 list indexes. The same name in any other nested object is a different attribute.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping

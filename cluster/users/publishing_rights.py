@@ -19,8 +19,6 @@ A publication that violates the role and cannot be rewritten is refused. That is
 such reading. To *bind* a message is to enforce the role on its payload and properties as well as on its attributes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cache

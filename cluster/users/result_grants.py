@@ -16,8 +16,6 @@ trusting an alarm that the cluster has discarded. `ResultWriter` makes an except
 restricted by the same attribute.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

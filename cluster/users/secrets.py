@@ -9,8 +9,6 @@ A hash may be followed by ` weak`, which marks a short password, and by an expir
 ` until 2026-12-24T21:30:00Z`.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import functools

@@ -10,8 +10,6 @@ counts against a user who lacks an attribute that the test refers to, or whose v
 `matches` pattern.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress

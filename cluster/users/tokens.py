@@ -4,8 +4,6 @@ PyJWT verifies the signature, issuer and audience, using only the algorithms and
 checked here, against the time that the caller passes in.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from hashlib import sha256

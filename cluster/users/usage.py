@@ -1,7 +1,5 @@
 """A user's current resource usage, as shown by `kittiwake user list`."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -4,8 +4,6 @@ The coordinator and each connection point hold a copy in memory, and restore eac
 written to disk, where it would be much faster to crack than the users file.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Warnings about the logins in a users file that are easy to abuse: anonymous users and weak passwords."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -5,8 +5,6 @@ assignment    reassigns key groups when matchers are added, removed or lost
 routing       chooses the access point, matcher copy and exit point for a message
 """
 
-from __future__ import annotations
-
 from cluster.view.view import (
     KEY_GROUPS,
     View,

@@ -10,8 +10,6 @@ for each key group, as uint16. `before`, `after` and `owners` are the tables of 
 All copies are partitioned identically, so a dead matcher has an exact counterpart in every other copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import NamedTuple

@@ -11,8 +11,6 @@ points by their publisher's name.
 Routes depend only on the view, so they change only in a transition (`reroutes`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from functools import lru_cache

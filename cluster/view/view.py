@@ -12,8 +12,6 @@ and moves to its own matchers gradually. A copy that loses a matcher borrows tho
 copy. Scaling and failover therefore only edit tables.
 """
 
-from __future__ import annotations
-
 import zlib
 from array import array
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Reads the key exchanges that a TLS client offers in its first message (RFC 8446, sections 4.1.2 and 4.2)."""
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

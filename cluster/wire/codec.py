@@ -4,8 +4,6 @@ Decoding is always typed, so msgspec rejects bad input at the first unexpected b
 rest: rejecting a megabyte of empty maps takes 40 microseconds. Bad input only ever raises CodecError.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TypeVar
 

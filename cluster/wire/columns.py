@@ -5,8 +5,6 @@ that handles match results therefore uses numpy. Code that handles notifications
 uses plain Python.
 """
 
-from __future__ import annotations
-
 import mmap
 import sys
 from array import array

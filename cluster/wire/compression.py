@@ -4,8 +4,6 @@ The frames form one raw DEFLATE stream, so a small frame can refer to the names 
 WebSocket's compression (RFC 7692), each frame ends with a flush, whose four constant bytes are left out.
 """
 
-from __future__ import annotations
-
 import zlib
 
 from cluster.errors import CodecError

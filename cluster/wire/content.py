@@ -14,8 +14,6 @@ The first property is `about`, if there is one. Where the matched output keeps n
 "-" as the QoS. This is no valid content, so every reader removes it.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from typing import Annotated, Any

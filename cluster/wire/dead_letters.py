@@ -1,7 +1,5 @@
 """Reads dead letters from their JSON lines, and finds those that have not been resent and those to keep."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """Hashes a publication's identity to its *draw*, which selects the same receiver when it is retransmitted."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import TypeVar
 

@@ -49,8 +49,6 @@ per publication. A publication is one msgpack map from attribute name to bool, i
 nil. Its bytes reach the matchers unchanged.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Literal
 

@@ -5,8 +5,6 @@ subscription whose policy selects a share of the keys. These sessions are all th
 is recovered, moved and backed up as they are. `coordinator/groups.py` leases the partitions to the members.
 """
 
-from __future__ import annotations
-
 import re
 from hashlib import blake2b
 from typing import Final, NamedTuple

@@ -18,8 +18,6 @@ Fencing: the handshake, which the shell performs, names the incarnations (as in 
 `Lane` serves one pair of incarnations, so messages from before a restart never reach the new process.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 

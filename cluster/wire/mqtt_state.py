@@ -1,7 +1,5 @@
 """The MQTT-specific state of a persistent session: the packet identifiers in use, and the will."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

@@ -8,8 +8,6 @@ for a departure time. A link leaves such a value unchanged, or renames it if it 
 original publication, which receivers must be able to trust.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 

@@ -4,8 +4,6 @@ Versions 1 (text) and 2 (binary) are supported, as specified in HAProxy's `doc/p
 of version 2 (TLVs) are skipped. No SDK frame, MQTT packet, TLS record or HTTP GET starts like a header.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import struct
 from collections.abc import Iterable

@@ -4,8 +4,6 @@
 the names in REMOVED: released gateways forward those whatever their role, and their readings must still arrive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final

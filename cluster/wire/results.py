@@ -5,8 +5,6 @@ attributes, so that filters can test it. For a shared rule, these attribute name
 SDK removes them, so subscribers see the same attributes as they would without sharing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -13,8 +13,6 @@ the notice only if it admits the publication. The notice is addressed like the r
 that requires that hidden attribute receives it, so no ordinary subscriber, rule or sink does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ events, usually in one poll of the devices' sockets. Each reading keeps its publ
 number, so `unpacked` restores exactly the runs that were packed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
 

@@ -5,8 +5,6 @@ are retransmitted. A publication at or below the watermark is therefore a duplic
 must no longer be delivered.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import ItemsView, Iterable, Sequence

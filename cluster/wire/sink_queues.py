@@ -4,8 +4,6 @@ A sink has one queue for each of its processes. Each is a partition as in a work
 publisher as its key. A change of their number starts a new *generation* of queues (`actors/sinks/queues.py`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple

@@ -18,8 +18,6 @@ in the same way, and also has the attribute PART. Its readings are called parts.
 content, so subscribers and links get the payload from it. The further parts let filters test the other metrics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 

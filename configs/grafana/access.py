@@ -1,7 +1,5 @@
 """The dashboard for MQTT clients, sources, logins, permissions and throttling."""
 
-from __future__ import annotations
-
 from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import MARKS, grown, rate, total
 

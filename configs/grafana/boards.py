@@ -3,8 +3,6 @@
 Queries may use the variables `$__rate_interval`, `$cluster`, `$layer` and `$edge`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Literal, cast

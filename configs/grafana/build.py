@@ -1,7 +1,5 @@
 """Generate the dashboards' JSON files, or check that they are up to date."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

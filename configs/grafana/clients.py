@@ -1,7 +1,5 @@
 """The dashboard for connections, slow clients, dropped notifications and stored data."""
 
-from __future__ import annotations
-
 from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import MARKS, greatest, grown, quantiles, rate, total
 

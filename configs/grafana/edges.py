@@ -1,7 +1,5 @@
 """The dashboard for the uplinks and outboxes of all edges and links."""
 
-from __future__ import annotations
-
 from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import EDGES, greatest, grown, rate
 

@@ -1,7 +1,5 @@
 """The dashboard for the utilisation, memory and queues of each slice."""
 
-from __future__ import annotations
-
 from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import MARKS, buckets, greatest, mean, quantile, rate, total
 

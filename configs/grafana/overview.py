@@ -1,7 +1,5 @@
 """The overview dashboard: latency, throughput and cluster size."""
 
-from __future__ import annotations
-
 from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import MARKS, buckets, greatest, quantiles, rate, recorded, total
 

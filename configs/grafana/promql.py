@@ -4,8 +4,6 @@ Metric names omit the prefix `kittiwake_` and are checked against the catalogue.
 group by, and `of` adds label matchers.
 """
 
-from __future__ import annotations
-
 from cluster.metrics.catalogue import METRICS, PREFIX, Kind
 from cluster.uplink.metrics import UPLINK_METRICS
 from configs.grafana.boards import Mark, Query

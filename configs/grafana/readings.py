@@ -4,8 +4,6 @@ Keys and quantities are text from devices, so their variables hold them in hexad
 expands macros such as `$name(...)`, and some releases remove comments, also inside quotes.
 """
 
-from __future__ import annotations
-
 from configs.grafana.boards import Board, Panel, Query, Row
 
 LINES_MAX = 20

@@ -1,7 +1,5 @@
 """The dashboard for rules, conditions and sinks."""
 
-from __future__ import annotations
-
 from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import MARKS, greatest, grown, rate, total
 

@@ -1,7 +1,5 @@
 """The dashboard for the autoscaler's proposals, decisions, objectives and cost."""
 
-from __future__ import annotations
-
 from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import MARKS, greatest, grown, rate
 

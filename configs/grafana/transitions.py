@@ -1,7 +1,5 @@
 """The dashboard for view changes and recoveries."""
 
-from __future__ import annotations
-
 from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import MARKS, greatest, grown, mean, quantiles, rate, total
 

@@ -30,7 +30,7 @@ class _Aliases:
     def __init__(self, packages: dict[str, str]) -> None:
         self._packages = packages
 
-    def find_spec(self, name: str, path: "Sequence[str] | None" = None, target: object = None) -> "ModuleSpec | None":
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
         real = self._real_name(name)
         if real is None or (name in self._packages and self._is_taken(name, path)):
             return None
@@ -47,7 +47,7 @@ class _Aliases:
                 return real + name.removeprefix(alias)
         return None
 
-    def _is_taken(self, name: str, path: "Sequence[str] | None") -> bool:
+    def _is_taken(self, name: str, path: Sequence[str] | None) -> bool:
         """Return whether another module has this name. A folder without Python files does not count."""
         for finder in sys.meta_path:
             if finder is not self and hasattr(finder, "find_spec") and (spec := finder.find_spec(name, path)):
@@ -55,10 +55,10 @@ class _Aliases:
                 return spec.loader is not None or any(file.endswith(".py") for files in listings for file in files)
         return False
 
-    def create_module(self, spec: "ModuleSpec") -> None:
+    def create_module(self, spec: ModuleSpec) -> None:
         return None
 
-    def exec_module(self, module: "ModuleType") -> None:
+    def exec_module(self, module: ModuleType) -> None:
         alias, real = module.__name__, str(self._real_name(module.__name__))
         __import__(real)
         # The loaded submodules too. Importing their aliases later would assign them to their package again, and replace
@@ -67,7 +67,7 @@ class _Aliases:
             if name == real or name.startswith(f"{real}."):
                 sys.modules[alias + name.removeprefix(real)] = loaded
 
-    def get_code(self, name: str) -> "CodeType | None":
+    def get_code(self, name: str) -> CodeType | None:
         """Return the code that `python -m` runs."""
         from importlib.machinery import SourceFileLoader
 

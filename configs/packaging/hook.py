@@ -4,8 +4,6 @@ Line numbers do not change. An editable installation keeps the repository's name
 Both kinds get `aliases.py`, which provides the names of the other kind.
 """
 
-from __future__ import annotations
-
 import re
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs autoscaler scenarios in simulation: `uv run python -m tests.autoscale --seeds 20 --scenario daily`."""
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path

@@ -4,8 +4,6 @@ The real autoscaler runs against the simulated cluster. Subscribers arrive at ra
 on average. For an hour, eight times as many arrive. The partners are assumed to meet the objective.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import dataclass

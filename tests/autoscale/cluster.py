@@ -1,7 +1,5 @@
 """A simulated cluster that computes the autoscaler's input signals from a capacity model, noise and faults."""
 
-from __future__ import annotations
-
 import math
 import random
 

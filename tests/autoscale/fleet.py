@@ -4,8 +4,6 @@ The coordinator, its load estimate, `Shedding` and the autoscaler are the real o
 fluid queues, whose costs are fitted to real runs. The model has no subscribers, and its condition is always divided.
 """
 
-from __future__ import annotations
-
 import math
 from itertools import pairwise
 from typing import NamedTuple

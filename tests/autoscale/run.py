@@ -1,7 +1,5 @@
 """Runs the real autoscaler against the simulated cluster and checks its invariants."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

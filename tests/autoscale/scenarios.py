@@ -1,7 +1,5 @@
 """Load patterns and faults for testing the autoscaler. Rates are in publications per second, times in seconds."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Closed-loop autoscaler tests on a few seeds. `python -m tests.autoscale` runs more, with shorter intervals."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 

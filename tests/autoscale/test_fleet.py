@@ -1,7 +1,5 @@
 """The built-in growth and the shipped policy react to load shapes, in the model of `fleet.py`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Replays policies on signals recorded from the simulated cluster, whose true behaviour is known."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from pathlib import Path

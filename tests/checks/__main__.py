@@ -1,7 +1,5 @@
 """The commands of `.ci/release` and `.ci/soak`. docs/internals/releasing.md describes them."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import signal

@@ -1,7 +1,5 @@
 """Divides the long checks into chunks: commands of a few minutes, which pass or fail on their own."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import random

@@ -4,8 +4,6 @@ The record is only appended to, so a later pass does not erase a failure. It is 
 on a machine share it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

@@ -1,7 +1,5 @@
 """Runs chunks in subprocesses, two at a time where their loads allow it, and records their results."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

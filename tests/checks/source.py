@@ -1,7 +1,5 @@
 """A snapshot of the checkout, and the hash of the part of it that a chunk has used."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

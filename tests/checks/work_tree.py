@@ -4,8 +4,6 @@ The files' access times give the answer. Unlike a list of imports, they cover su
 They do not say which process read a file, so chunks that run at the same time need a work tree each.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

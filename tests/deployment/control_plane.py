@@ -4,8 +4,6 @@ The API server, the scheduler, and the controllers of Jobs, disruption budgets a
 runs: nodes and pods are only objects, whose status the stand-in writes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

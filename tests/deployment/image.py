@@ -3,8 +3,6 @@
 A minimal Debian with Debian's Python takes the name of the base image. Commands run in a chroot, on the host's network.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """python -m tests.differential [--seeds N] [--first SEED]: compare random sequences with Mosquitto's behaviour."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 

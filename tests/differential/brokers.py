@@ -1,7 +1,5 @@
 """One interface to both brokers. `settle` is a barrier: on return, the broker has sent everything that is due."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 

@@ -3,8 +3,6 @@
 The code marks each allowed difference with "Allowed". docs/reference/mqtt-compatibility.md lists them all.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 from contextlib import closing

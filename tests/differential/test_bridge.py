@@ -1,7 +1,5 @@
 """A real Mosquitto bridges to Kittiwake."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.mqtt.packets import PubackPacket, PublishPacket, TopicRequest

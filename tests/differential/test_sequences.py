@@ -1,7 +1,5 @@
 """Each client sees the same from Kittiwake as from Mosquitto."""
 
-from __future__ import annotations
-
 from tests.differential.sequences import SETTINGS, compare
 from tests.support.mqtt.mosquitto import NEEDED, mosquitto
 

@@ -1,7 +1,6 @@
 """Converts the source's docstrings to Markdown, for the generated reference pages."""
 
-from __future__ import annotations
-
+import annotationlib
 import ast
 import inspect
 import re
@@ -50,6 +49,11 @@ def definition(item):
     return _definitions(item.__module__)[item.__name__]
 
 
+def annotations(kind):
+    """Return the annotations of a class's own fields, as they are written in the source."""
+    return annotationlib.get_annotations(kind, format=annotationlib.Format.STRING)
+
+
 def own_bases(kind):
     """Return a class and those of its base classes that belong to this project."""
     return [base for base in kind.__mro__ if base.__module__.partition(".")[0] in {"cluster", "autoscaler", "actors"}]
@@ -65,7 +69,7 @@ def described(kind) -> tuple[str, dict[str, str]]:
         node = definition(base)
         summary, *entries = ENTRY.split(ast.get_docstring(node) or "")
         for names, text in zip(entries[::2], entries[1::2], strict=True):
-            if all(any(name in inspect.get_annotations(one) for one in base.__mro__) for name in names.split(", ")):
+            if all(any(name in annotations(one) for one in base.__mro__) for name in names.split(", ")):
                 fields |= dict.fromkeys(names.split(", "), one_line(text))
             else:
                 summary += f"{names}: {text}"

@@ -5,8 +5,6 @@ For a page in TOPICS, that part is a table of contents, and the reference is wri
 The pages in HEADLINE_PAGES get the results of `bench.headlines` between their `headlines` markers.
 """
 
-from __future__ import annotations
-
 import ast
 import copy
 import inspect
@@ -36,7 +34,7 @@ from cluster.users.document import Certificates, Role, User
 from cluster.users.tokens import Tokens
 from cluster.wire import frames
 from docs.site.hooks import anchor
-from tests.docs.docstrings import definition, described, markdown, own_bases, table
+from tests.docs.docstrings import annotations, definition, described, markdown, own_bases, table
 from tests.docs.pages import Topic, contents, split, topic_of
 from tests.support import manual
 
@@ -229,7 +227,7 @@ def sdk_frames():
 
 
 def _frame_fields(kind):
-    types = {name: text for base in reversed(own_bases(kind)) for name, text in inspect.get_annotations(base).items()}
+    types = {name: text for base in reversed(own_bases(kind)) for name, text in annotations(base).items()}
     for field in msgspec.structs.fields(kind):
         default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
         yield f"`{field.name}: {types[field.name]}{'' if field.required else f' = {default!r}'}`"

@@ -1,7 +1,5 @@
 """Splits a long generated reference into topic pages, and builds the table that links to them."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

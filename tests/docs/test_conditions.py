@@ -1,7 +1,5 @@
 """The manual's examples run, in Python, in the configuration, on the command line and over MQTT."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """Executes every example and every invalid filter on the page about filters, and in `filter_examples.md`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

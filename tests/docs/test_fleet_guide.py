@@ -1,7 +1,5 @@
 """The walk-through from a list of trucks to each customer's alarms."""
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import json

@@ -1,7 +1,5 @@
 """The worked example of the index's manual, calculated by the index; where things are filed is read from its memory."""
 
-from __future__ import annotations
-
 import json
 import struct
 

@@ -1,7 +1,5 @@
 """The tables and examples of the manual hold."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """The manual's examples, run on a whole cluster with a simulated clock: by keywords, as text, and as commands."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The examples of the SDK's manual, executed against a whole cluster in this process."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -9,8 +9,6 @@ exactly once and in publisher order. Otherwise the exit status is 1.
 `away_s` in the report is the time from detecting a disconnect to reconnecting (p50, p95, max).
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """Compiles the matching index before the network fault tests start their timeouts."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.index import warm

@@ -4,8 +4,6 @@ A row of the table is an async context manager that takes a `Script`, runs a sen
 script, and yields a `Row`. A test passes it to `check_cell` with each of FAULTS.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The helpers that `test_link.py` shares with other test modules."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -6,8 +6,6 @@ It publishes {"n": number} for FIRST_SEQUENCE to LAST, with several in flight. I
 immediately, and exits when everything is acknowledged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

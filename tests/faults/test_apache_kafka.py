@@ -1,7 +1,5 @@
 """The fault table against Apache Kafka, with a login. Topics refuse records, and a proxy causes network faults."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Tests how `python -m tests.faults` counts delivery errors, without a cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.__main__ import judge, main

@@ -1,7 +1,5 @@
 """The rows of the fault table for sinks, NGSI and Web Push. PostgreSQL is real, and Kafka is a stand-in."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

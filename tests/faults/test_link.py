@@ -5,8 +5,6 @@ subscriber receives notifications once and in order, and misses none while conne
 subscriptions are restored before any of its own publications are sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Tests the fault proxy itself: which bytes it forwards, and which side sees each disconnect."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

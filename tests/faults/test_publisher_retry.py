@@ -1,7 +1,5 @@
 """Kills a publisher process between send and acknowledgement, and checks that a new one resumes correctly."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

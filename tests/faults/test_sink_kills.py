@@ -1,7 +1,5 @@
 """The PostgreSQL sink writes each row once, while its process, the whole broker and the database are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

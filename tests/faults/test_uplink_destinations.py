@@ -1,7 +1,5 @@
 """The rows of the fault table for an uplink and for a link to an MQTT broker. The destinations are stand-ins."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -12,8 +12,6 @@ A description omits names that are not stored, such as class names and the field
 cannot show a field that changed its meaning, or a type stored inside a `bytes` field unless `formats` lists that type.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import sqlite3

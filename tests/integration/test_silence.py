@@ -1,7 +1,5 @@
 """Programs and commands explain why an expected publication has not arrived."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

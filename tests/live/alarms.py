@@ -1,7 +1,5 @@
 """A workload of alarm rules for live clusters, with the results expected despite any faults."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import defaultdict

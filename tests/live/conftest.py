@@ -3,8 +3,6 @@
 A test may stop `large` or `small`. The next test that needs the cluster starts it again.
 """
 
-from __future__ import annotations
-
 import gc
 import warnings
 from collections.abc import Iterator

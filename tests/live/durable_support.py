@@ -1,7 +1,5 @@
 """The helpers that `test_durable.py` shares with other test modules."""
 
-from __future__ import annotations
-
 import pytest
 
 pytestmark = [

@@ -1,7 +1,5 @@
 """A cluster shared by several tests because startup is slow. The tests run on its event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Coroutine, Iterator

@@ -1,7 +1,5 @@
 """The helpers that `test_metrics.py` shares with other test modules."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import urllib.request

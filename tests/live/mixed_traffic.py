@@ -1,7 +1,5 @@
 """Sends the same readings by MQTT and the SDK to subscribers of both kinds while a test changes the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

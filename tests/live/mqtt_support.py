@@ -1,7 +1,5 @@
 """The helpers that `test_mqtt.py` shares with other test modules."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs a local Prometheus with the repository's configuration, but other ports and shorter intervals."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

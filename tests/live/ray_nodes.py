@@ -1,7 +1,5 @@
 """Ray clusters of several nodes on this machine, for clusters with `ray.address`."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The guide's web services and workers, and a Spark query, run through kills, stops, scaling and a restart."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import signal

@@ -1,7 +1,5 @@
 """On real Ray clusters, the autoscaler scales layers out and in with the load, without losing messages."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """libmosquitto, Paho Java, pysparkplug and Home Assistant return by themselves, and none is declared dead."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """`kittiwake clients` ends the connections of real paho clients over TLS, on each of two workers."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import queue

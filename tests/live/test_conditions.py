@@ -1,7 +1,5 @@
 """Defined conditions on a real Ray cluster survive scaling and a kill of their connection point."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

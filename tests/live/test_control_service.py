@@ -1,7 +1,5 @@
 """Traffic continues while Ray's control service (GCS) hangs. Its death ends `kittiwake up`, which can be restarted."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A cluster with a store outlives `kittiwake up`, and is operated from machines that share only its configuration."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

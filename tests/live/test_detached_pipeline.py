@@ -1,7 +1,5 @@
 """A detached cluster runs the pipeline beside its coordinator."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

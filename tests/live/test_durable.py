@@ -1,7 +1,5 @@
 """Durable sessions on a real Ray cluster survive removal of their connection point and a kill of the next."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -3,8 +3,6 @@
 It has an MQTT client, a condition, a failing sink, a worker group that reads nothing, and a disconnected uplink.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

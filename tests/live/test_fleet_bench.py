@@ -1,7 +1,5 @@
 """`bench.fleet` runs at a small size, and notices a lost message."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from unittest.mock import Mock

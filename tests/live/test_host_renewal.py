@@ -1,7 +1,5 @@
 """A device keeps its first ca.pem, and its connection, while the broker's certificate is renewed."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import queue

@@ -1,7 +1,5 @@
 """No server depends on its stdout or stderr: it starts, serves and stops as usual, and counts the lost lines."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

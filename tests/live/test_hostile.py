@@ -1,7 +1,5 @@
 """A small run of the hostile-client benchmark: every attack ends, and the well-behaved client loses nothing."""
 
-from __future__ import annotations
-
 import json
 import sys
 

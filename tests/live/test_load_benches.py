@@ -1,7 +1,5 @@
 """Small runs of the benchmarks that start a cluster and load it finish without losses."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 The last test stops the cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

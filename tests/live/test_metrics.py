@@ -1,7 +1,5 @@
 """Scrapes every discovered metrics endpoint of a real cluster under load, and checks that the counters add up."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tests unmodified MQTT clients against `kittiwake up` with the default MQTT configuration."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

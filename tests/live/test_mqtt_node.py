@@ -1,7 +1,5 @@
 """Tests unmodified headless Node-RED, and MQTT.js over WebSocket, against `kittiwake up`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

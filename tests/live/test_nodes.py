@@ -1,7 +1,5 @@
 """A cluster without a store, on an external three-node Ray cluster, survives the loss of a node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

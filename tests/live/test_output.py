@@ -1,7 +1,5 @@
 """Kills exit points on a real Ray cluster while they write: each matched publication is still written once."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

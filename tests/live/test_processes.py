@@ -1,7 +1,5 @@
 """Tests the subprocess helpers, without a cluster: they kill whole process trees and report the last output."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Dashboards and rules have data after a real Prometheus scrapes a cluster that scales and loses a matcher."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Publishing from the instant that a port opens loses nothing, with a sink, a condition and an uplink."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Kills slices on a real Ray cluster under traffic, and checks that replacements take over their slots."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

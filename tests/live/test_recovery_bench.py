@@ -1,7 +1,5 @@
 """A small run of the recovery benchmark kills each role and loses no messages."""
 
-from __future__ import annotations
-
 import json
 import sys
 

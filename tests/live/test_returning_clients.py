@@ -1,7 +1,5 @@
 """Real MQTT clients return after every disruption, and suspended processes let no older login win."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -3,8 +3,6 @@
 The last test kills Ray's control service, which ends the shared cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Grows and shrinks layers and replaces slices under traffic, on an external Ray cluster of three nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

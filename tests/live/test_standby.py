@@ -1,7 +1,5 @@
 """Kills the coordinator on a real Ray cluster under traffic, and checks that its standby takes over."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

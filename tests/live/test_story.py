@@ -1,7 +1,5 @@
 """Black-box tests of two clusters run by `kittiwake up`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -4,8 +4,6 @@ Publications are recorded and the filters are evaluated on them afterwards. Each
 the matching ones, once each and in publisher order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -9,8 +9,6 @@ the name are compared, because the specification leaves the description free. A 
 method, path, body and headers, except `User-Agent`, `Host` and `Content-Length`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -4,8 +4,6 @@ The script is parsed and never executed. A case that uses more of the shell than
 `COMMANDS` is reported as unreadable.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

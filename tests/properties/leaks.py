@@ -21,8 +21,6 @@ The run checks that those screens refuse bolt. The sinks for Kafka and PostgreSQ
 are searched as they are built.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Generates random MQTT packets and converts them to the mqtt5 package's classes for comparison."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The helpers that `test_outbox.py` shares with other test modules."""
 
-from __future__ import annotations
-
 import random
 import struct
 from dataclasses import dataclass, replace

@@ -5,8 +5,6 @@
 Default runs are deterministic. Larger runs use new random examples, and a failure prints how to reproduce it.
 """
 
-from __future__ import annotations
-
 import os
 
 from hypothesis import HealthCheck, settings

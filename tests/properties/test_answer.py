@@ -1,7 +1,5 @@
 """Compares the result columns that a matcher sends each exit point with a simple model, on random batches."""
 
-from __future__ import annotations
-
 import math
 import random
 import struct

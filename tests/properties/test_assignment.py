@@ -1,7 +1,5 @@
 """After any history of scaling, key groups are assigned evenly and with the fewest possible moves."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

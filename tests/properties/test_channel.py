@@ -1,7 +1,5 @@
 """A lane delivers each message once and in order despite loss, duplication, reordering and disconnects."""
 
-from __future__ import annotations
-
 import random
 import struct
 

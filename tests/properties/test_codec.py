@@ -1,7 +1,5 @@
 """Codec properties: messages round-trip, bad input raises only CodecError, and streams can be split anywhere."""
 
-from __future__ import annotations
-
 import random
 import struct
 import typing

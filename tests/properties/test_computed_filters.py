@@ -1,7 +1,5 @@
 """Each consumer of filters with expressions agrees with the plain evaluator, or errs only by selecting more."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

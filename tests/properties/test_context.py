@@ -1,7 +1,5 @@
 """Random templates and contexts: binding equals writing the values out, and slack never loses a match."""
 
-from __future__ import annotations
-
 import math
 import random
 

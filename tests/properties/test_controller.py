@@ -4,8 +4,6 @@ Random policies run against random sizes and loads, with missing values, clock j
 slow or are started by an operator.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

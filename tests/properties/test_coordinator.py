@@ -9,8 +9,6 @@ The user list changes meanwhile. No connection point may admit clients without t
 the coordinator reports as applied everywhere must be so.
 """
 
-from __future__ import annotations
-
 import base64
 import random
 from collections import deque

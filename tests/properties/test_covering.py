@@ -1,7 +1,5 @@
 """Covering and the merged filter never claim more than the reference evaluator confirms."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -5,8 +5,6 @@ flagged duplicates      a position that the client has already seen has the rede
 bounded duplicates      a crash causes at most one window of redeliveries
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from functools import partial

@@ -4,8 +4,6 @@ A model tracks random pushes, acknowledgements, set-asides, reconnects and crash
 matches once and in order, except for flagged redeliveries.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import pairwise
 from unittest.mock import patch

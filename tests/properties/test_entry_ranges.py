@@ -1,7 +1,5 @@
 """Checks a queue of ranges against a dictionary, and sending by ranges against sending one by one."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Metamorphic properties of event time: changes to a stream that must not change a key's results."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta, timezone
 

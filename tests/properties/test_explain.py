@@ -1,7 +1,5 @@
 """Explanations of random filters on random attributes: they agree with the evaluator, in each node and as a whole."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -1,7 +1,5 @@
 """The grid of matchers under random scaling, aborts and deaths: every view is complete, and targets are reached."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -4,8 +4,6 @@ Random filters with edge-case values are added, removed and replaced, and matche
 publications. The scan uses the msgpack package's decoder and evaluates in plain Python.
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The index agrees with the plain evaluator on filters with arithmetic, `lower`, `any` and `all`."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 

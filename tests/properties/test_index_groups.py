@@ -1,7 +1,5 @@
 """Compares grouped matching, which the index uses for large clusters of ranges, with the oracle and brute force."""
 
-from __future__ import annotations
-
 import random
 from typing import Protocol
 

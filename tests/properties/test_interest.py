@@ -1,7 +1,5 @@
 """The overlap test and the boxes never miss a filter that an announced reading matches."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

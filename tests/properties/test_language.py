@@ -1,7 +1,5 @@
 """Filter language properties: all syntaxes agree, normal forms match the oracle, and corrupt input is rejected."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,7 +1,5 @@
 """No way out of a site carries another tenant's data or a private value, and the search finds planted leaks."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

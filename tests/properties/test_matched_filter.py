@@ -1,7 +1,5 @@
 """Filtering Arrow batches of matched output agrees with the oracle on random filters and rows."""
 
-from __future__ import annotations
-
 import random
 
 import pyarrow as pa

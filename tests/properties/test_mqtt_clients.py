@@ -1,7 +1,5 @@
 """A connection point keeps serving other clients, whatever sequence of packets an MQTT client sends."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """MQTT packets round-trip through the codec and the mqtt5 package, and corrupt streams yield a BrokenStream."""
 
-from __future__ import annotations
-
 import random
 
 import mqtt5

@@ -1,7 +1,5 @@
 """Checks the outbox's order, counts and limits against a list-based model. The `block` policy must lose nothing."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

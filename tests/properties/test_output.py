@@ -1,7 +1,5 @@
 """A crash at any disk operation leaves matched output without gaps, duplicates or torn segments."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Repeatedly kills an output writer on a real disk while a reader follows the log and segments are merged."""
 
-from __future__ import annotations
-
 import errno
 import json
 import random

@@ -3,8 +3,6 @@
 `test_index.py` checks that decoded forms match correctly.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import multiprocessing

@@ -1,7 +1,5 @@
 """Checks polygon filters against Shapely, and that the evaluator, the normal form and the index agree."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -1,7 +1,5 @@
 """Checks the store of valid publications against a dict, and its searches and merged results against a scan."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

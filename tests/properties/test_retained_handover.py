@@ -1,7 +1,5 @@
 """A retained publication that is withdrawn while a departing connection point hands it over does not come back."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict, deque
 from functools import partial

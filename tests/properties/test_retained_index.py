@@ -1,7 +1,5 @@
 """Checks indexed searches of retained publications against a scan, and that their work follows the matches."""
 
-from __future__ import annotations
-
 import random
 
 import msgpack

@@ -1,7 +1,5 @@
 """A rule's state (fold) can be saved to a file and restored at any point without changing its results."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from contextlib import closing

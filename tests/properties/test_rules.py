@@ -3,8 +3,6 @@
 The references rescan the whole stream at each moment and share no code with the product.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 

@@ -4,8 +4,6 @@ They reuse the models of `test_channel.py` and `test_outbox.py`, and add shrinki
 `stateful.py` for longer runs.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from typing import Any

@@ -1,7 +1,5 @@
 """A table of readings parses to the same values in any file dialect."""
 
-from __future__ import annotations
-
 import csv
 import io
 import random

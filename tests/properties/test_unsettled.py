@@ -4,8 +4,6 @@ The model records which readings each filter still owes the program. Every examp
 in the same run or after a crash.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from unittest import mock

@@ -1,7 +1,5 @@
 """In every view each key group has one owner, balanced within one; routing depends on the view and nothing else."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """A stream of readings gives the same alarms, table rows and stored rows by every way in, live and replayed."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

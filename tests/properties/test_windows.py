@@ -1,7 +1,5 @@
 """Compares windows, rankings and calendar periods on random streams with references that rescan the whole stream."""
 
-from __future__ import annotations
-
 import random
 import sys
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The simulator's command: `uv run python -m tests.sim --seeds 1000`; `--replay SEED` for a trace; `--mutants`."""
 
-from __future__ import annotations
-
 import sys
 import time
 from fnmatch import fnmatchcase

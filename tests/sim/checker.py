@@ -12,8 +12,6 @@ Only one state is possible if the publication was sent once, over the same conne
 subscription, because their order is then fixed.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from itertools import zip_longest
 from typing import Any

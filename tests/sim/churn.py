@@ -6,8 +6,6 @@ of each layer never crashes. State that belongs to a client or slice that is gon
     python -m tests.sim.churn --rounds 100
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -4,8 +4,6 @@ It is deliberately independent of the SDK. It records its history in `Publicatio
 `checker.py`. Times are stamps (trace line numbers), or NEVER for an event that has not happened.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from collections import deque

@@ -1,7 +1,5 @@
 """Mutants that lose, duplicate or misroute the results of defined conditions; see `mutants.py`."""
 
-from __future__ import annotations
-
 from cluster.conditions.publication import ResultWriter
 from cluster.conditions.runner import ConditionRunner, new_instance
 from cluster.connection_point.conditions.running import RunningConditions

@@ -6,8 +6,6 @@ results of `sums`, `high` keeps a valid result per station, and `passing` is rep
 Ordinary clients must never receive a result, although their filters match many.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import pairwise
 

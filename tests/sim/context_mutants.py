@@ -1,7 +1,5 @@
 """Mutants that match a publication against the wrong context, or a mixture of two; see `mutants.py`."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from msgspec import structs

@@ -1,7 +1,5 @@
 """Mutants that break matcher replication and failover; see `mutants.py`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import cluster.coordinator.recoveries as recoveries

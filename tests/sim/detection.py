@@ -1,7 +1,5 @@
 """Measures how many seeds catch each mutant, and which seed catches it first."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.sim import (

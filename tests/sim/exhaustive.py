@@ -37,8 +37,6 @@ all slices serve the coordinator's view; each subscription is only at the matche
 another epoch remains (`exhaustive_world.py`).
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import random

@@ -5,8 +5,6 @@ cached. The search works on these ids. On a cache miss, a deep copy (`twin`) of 
 event.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator

@@ -7,8 +7,6 @@ A state covers all state machines, the lanes, the coordinator's disk, and the pa
 determines what they may receive next.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Leak checks: connection points must hold only the state that their current clients need."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -10,8 +10,6 @@ A fold's input and output are checked separately, so that the interleaving of pu
 `rule_logs.py` has the reference implementations of the rules.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ first `Mutant.seeds` seeds. `mutants.csv` has the measured detection rates; a lo
 seeds say little about bugs of that kind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass

@@ -8,8 +8,6 @@
 - A publication's row, if any, is on disk before the publication is acknowledged as `stored`.
 """
 
-from __future__ import annotations
-
 from cluster.messages import client_key
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.testing.matched_disk import MatchedDisk

@@ -1,7 +1,5 @@
 """Mutants that break the matched output; see `mutants.py`. No known seed catches those with `seeds=0`."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

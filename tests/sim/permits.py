@@ -4,8 +4,6 @@ Each client id is a user with its own role. `checker.py` uses the same permissio
 Publish permissions and rate limits stay fixed, and each publication is tagged with its user's name.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

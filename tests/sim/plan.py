@@ -1,7 +1,5 @@
 """Derives a run's parameters from its seed: cluster size, limits, publications, filters and fault rates."""
 
-from __future__ import annotations
-
 import math
 import random
 from dataclasses import dataclass

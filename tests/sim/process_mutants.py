@@ -1,7 +1,5 @@
 """Mutants that break the rules for slices in one process; see `mutants.py`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster.connection_point.delivery.run_tokens import RunTokens

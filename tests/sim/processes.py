@@ -4,8 +4,6 @@ A process crashes or is killed with all its slices, and the slices of one proces
 split, a merge or a recovery runs, a process or the coordinator may crash after any step of the coordinator.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

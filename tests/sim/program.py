@@ -10,8 +10,6 @@ and resume; each start is a new `Program`.
     not durable   until a connection is lost, except in a move that the connection point confirms as complete
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from itertools import islice

@@ -3,8 +3,6 @@
 No known seed catches those with `seeds=0`; `mutants.csv` names the tests that cover them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Drives the simulated SDK applications (`program.py`) in a run, and checks what they received."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

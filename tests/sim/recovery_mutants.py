@@ -5,8 +5,6 @@ messages, retransmitting, deduplicating, or tracking the recovery in the coordin
 `seeds=0`; `mutants.csv` names the unit tests that cover them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ The receiver then gets the very object that was sent, and all receivers of a bro
 lane only if the message is the same after encoding and decoding, down to its types, and if nobody ever changes it.
 """
 
-from __future__ import annotations
-
 import re
 
 from cluster.messages import DATA_LAYERS, Message, Peer

@@ -5,8 +5,6 @@ writes are therefore ordered if one was answered before the other was sent, or i
 counts as *replaced* once a later write has been answered.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

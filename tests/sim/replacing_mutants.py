@@ -3,8 +3,6 @@
 Each removes one rule of `cluster/connection_point/retained/replacing.py` or of its callers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -8,8 +8,6 @@ exit points behave as with a store, where a crash loses the rows that were deliv
     python -m tests.sim.replay --seeds 100 --mutants
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

@@ -4,8 +4,6 @@ Each removes one rule of `cluster/connection_point/retained/store.py` about pers
 disk. No known seed catches those with `seeds=0`; `test_retained_disk.py` covers them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster.connection_point.journal import Recovered

@@ -6,8 +6,6 @@ Input that a crash loses is therefore also lost from the log.
 The reference implementations share no code with the folds. `listeners.py` has the clients.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ They break the integration of folds with the cluster. `properties/test_rules.py`
 reference implementations on random streams.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Runs one seed and summarises the result."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.sim.conditions import ConditionWorld

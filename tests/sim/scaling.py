@@ -8,8 +8,6 @@ Afterwards, every role must serve the same view, each subscription must be only 
 abandoned view may remain, and an undisturbed change must have moved the minimum number of key groups.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ A run is determined by its seed, its scenario and the skipped actions. Large blo
 smaller ones (delta debugging, A. Zeller and R. Hildebrandt, IEEE TSE 28(2), 2002).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.sim.run import world_of

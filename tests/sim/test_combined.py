@@ -1,7 +1,5 @@
 """Runs seeds of the swarm simulator (`combined/`), and checks that it catches each of its mutants."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.connection_point import machine

@@ -3,8 +3,6 @@
 The explorer forks, so it runs as a command. `.ci/release` runs its dense sample.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Tests the checker: each mutant breaks one rule of the protocol, and must be caught within its number of seeds."""
 
-from __future__ import annotations
-
 import csv
 import re
 from importlib import import_module

@@ -1,7 +1,5 @@
 """A fleet overloads a broker whose work takes simulated time. Only a subscriber's own slowness may cost it messages."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs a range of seeds in which the slices share a process, are split and merged, and crash (`processes.py`)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.plan import SCENARIOS

@@ -1,7 +1,5 @@
 """Runs the simulator over each scenario, and checks that a seed always produces the same run."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The event log of a run. A seed produces the same lines, and so the same hash, on any computer."""
 
-from __future__ import annotations
-
 import hashlib
 
 TAIL_LINES = 120

@@ -1,7 +1,5 @@
 """Mutants that leak forbidden notifications or lose permitted ones when permissions change; see `mutants.py`."""
 
-from __future__ import annotations
-
 from msgspec import structs
 
 from cluster.connection_point.durable.session import DurableSession

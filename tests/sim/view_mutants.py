@@ -4,8 +4,6 @@ They cover the bugs that a literal reading of the E-SilboPS paper allows, the re
 in the coordinator's log.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

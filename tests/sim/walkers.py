@@ -8,8 +8,6 @@
 The oracle substitutes the values into the filter text and shares no code with the product's templates.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from string import Template
 from typing import Any

@@ -11,8 +11,6 @@ Messages are encoded and decoded, as between processes. In half of the runs the 
 as within one process (`references.py`).
 """
 
-from __future__ import annotations
-
 import dataclasses
 import random
 import zlib

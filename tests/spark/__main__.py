@@ -3,8 +3,6 @@
 The nightly size of test_exactly_once.py. Prints what was lost and doubled; exit status 1 if anything was.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

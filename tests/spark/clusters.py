@@ -1,7 +1,5 @@
 """Real Spark clusters on loopback, whose executors can run no Python, and environments with other versions of Spark."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Provides one shared Spark session and a shared log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 It prints what it has found as JSON. The module imports no test library, because it also runs in other environments.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

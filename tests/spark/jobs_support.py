@@ -1,7 +1,5 @@
 """The helpers that `test_jobs.py` shares with other test modules."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from zoneinfo import ZoneInfo
 

@@ -8,8 +8,6 @@ In the end the sink must hold each row of the log exactly once. The kill points 
     any         a random moment
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

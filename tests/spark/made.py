@@ -1,7 +1,5 @@
 """Test data for the Spark jobs: a small log produced by the real writer, and its rows as Python objects."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """A streaming query as a process of its own, to be killed: python -m tests.spark.query LOG CHECKPOINT SINK"""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

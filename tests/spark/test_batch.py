@@ -1,7 +1,5 @@
 """Batch reads of a whole log or parts of it in Spark, compared with Spark's built-in Parquet reader."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The benchmark of Spark at a small size."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Jobs handle stations' name and time formats, wrong clocks, and 23-hour days."""
 
-from __future__ import annotations
-
 import itertools
 from datetime import UTC, date, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Batch reads and the pipeline on a standalone cluster, through Spark Connect, on Spark 3.5, and on S3."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Filters with expressions select the same rows in the plain evaluator, the index, a replay, Spark and DuckDB."""
 
-from __future__ import annotations
-
 import random
 from itertools import product
 

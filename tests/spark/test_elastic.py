@@ -1,7 +1,5 @@
 """A streaming query reads each matched publication once and in order while the cluster scales out and in."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import defaultdict

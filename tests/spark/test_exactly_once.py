@@ -1,7 +1,5 @@
 """A streaming query reads each row exactly once, even if it is killed or its log changes while it runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A filter's Spark column equals the Arrow evaluator, for true, false and unknown."""
 
-from __future__ import annotations
-
 import math
 import random
 from pathlib import Path

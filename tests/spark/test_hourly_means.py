@@ -1,7 +1,5 @@
 """A logger's file is replayed as the guide says, and every reader finds the same hourly means."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """Compares each Spark job with plain Python, and streaming with batch runs. Replayed batches must be idempotent."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter, defaultdict
 from datetime import UTC, date, datetime, timedelta

@@ -1,7 +1,5 @@
 """The machine's locale does not change what a filter selects."""
 
-from __future__ import annotations
-
 import os
 import sys
 

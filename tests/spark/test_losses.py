@@ -1,7 +1,5 @@
 """The `analyse` jobs count the values and rows that they leave out."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

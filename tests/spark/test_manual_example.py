@@ -1,7 +1,5 @@
 """Runs the manual's Spark example unchanged."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

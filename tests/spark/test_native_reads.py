@@ -1,7 +1,5 @@
 """`read` and `read_ranges` with Spark's own Parquet reader, compared with the data source and the log."""
 
-from __future__ import annotations
-
 import shutil
 from datetime import datetime, timedelta
 from pathlib import Path

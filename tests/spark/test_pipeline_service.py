@@ -1,7 +1,5 @@
 """The broker runs the pipeline: the guide's steps, the dashboard, rebuilds, and kills of every part."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

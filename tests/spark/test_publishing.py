@@ -1,7 +1,5 @@
 """Results return to a real broker once, and no analysis takes them as readings."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from datetime import UTC, date, datetime

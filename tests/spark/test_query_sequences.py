@@ -3,8 +3,6 @@
 Spark reuses a source's reader for all queries on a DataFrame, so a query must leave no trace in it.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

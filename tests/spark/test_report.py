@@ -1,7 +1,5 @@
 """Checks the report's numbers against plain Python, and renders its page in an offline browser."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

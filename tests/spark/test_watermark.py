@@ -1,7 +1,5 @@
 """A query with a watermark counts every row while it catches up across a scale-out."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Spark finds the same readings at the same times by every way in, and dates them as sinks and the map do."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

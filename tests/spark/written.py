@@ -1,7 +1,5 @@
 """Builds a log of all publications (`output.all`) with a real matcher, exit point and writer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgpack

@@ -6,8 +6,6 @@ FOLDER is a checkout of eclipse-mosquitto/mosquitto or of eclipse-paho/paho.mqtt
 such checkouts.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

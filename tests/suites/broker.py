@@ -1,7 +1,5 @@
 """A cluster in this process, on real sockets, with the limits that the public suites assume."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TypeVar

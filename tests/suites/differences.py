@@ -1,7 +1,5 @@
 """The tests of the public suites that Kittiwake does not pass, and why. Sections are those of MQTT 5.0."""
 
-from __future__ import annotations
-
 import re
 
 REASONS = {

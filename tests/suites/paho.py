@@ -1,7 +1,5 @@
 """Runs Paho's interoperability tests against an MQTT broker, each in a subprocess because a test may hang."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -8,8 +8,6 @@ Packets must match byte for byte, except that only the flags and reason code of 
 DISCONNECT are compared. A PUBLISH that the test expects later may arrive before an acknowledgement.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """Runs public MQTT test suites against an in-process cluster. Every failure must be listed in `differences.py`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """One node of Apache Kafka from Maven Central, in KRaft mode and on loopback."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

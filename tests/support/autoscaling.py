@@ -1,7 +1,5 @@
 """Builders of signals and scaling policies for autoscaler tests, with defaults for the values a test omits."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

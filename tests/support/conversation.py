@@ -1,7 +1,5 @@
 """Runs coroutine tests, each with a deadline and its own event loop, in real or in simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

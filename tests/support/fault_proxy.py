@@ -26,8 +26,6 @@ Methods inject one-time faults into the current connections or the next one:
 Frames follow `cluster.wire.frames`: a little-endian uint32 length, then the body.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

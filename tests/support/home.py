@@ -1,7 +1,5 @@
 """Keeps the tests away from the broker of the user who runs them: its data directory, run files and Ray token."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

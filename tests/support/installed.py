@@ -14,8 +14,6 @@ If the tests run as root, the commands run as `nobody`, who cannot enter `tmp_pa
 folders, and create them with `Account.write`, or pass them to `Account.own`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

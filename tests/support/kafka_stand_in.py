@@ -1,7 +1,5 @@
 """A stand-in for the Kafka producer, whose broker accepts or refuses each partition's record batch as a whole."""
 
-from __future__ import annotations
-
 import json
 
 from confluent_kafka import KafkaError

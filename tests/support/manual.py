@@ -1,7 +1,5 @@
 """Reads the pages of the manual in docs/, for the tests that execute their examples."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

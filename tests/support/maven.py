@@ -1,7 +1,5 @@
 """Fetches Java libraries from Maven Central with `mvn`, which keeps them in its local repository."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tempfile

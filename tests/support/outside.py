@@ -1,7 +1,5 @@
 """Locates what tests need outside the repository: programs, third-party suites and real readings."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

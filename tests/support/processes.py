@@ -1,7 +1,5 @@
 """Starts, inspects and stops subprocesses for the live tests, mainly `kittiwake up`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -4,8 +4,6 @@ Files that failed in the previous run come first, and then the short tests. Afte
 Spark and Ray. The other runs the simulations at the lowest priority, so that they get only the CPU time that is left.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import os

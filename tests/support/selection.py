@@ -8,8 +8,6 @@ A file or folder on the command line implies `--full`, and a test named as `FILE
 named as `FILE::TEST[CASE]` always runs.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 

@@ -1,7 +1,5 @@
 """A scripted webhook receiver, and sinks that run on the test's event loop against a real broker."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Opens and fills the stores and users files of storage tests."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

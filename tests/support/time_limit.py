@@ -4,8 +4,6 @@ pytest-timeout is not enough here. Its signal fires once, and an event loop that
 exception and goes on. After a failure it also cancels its timer, although the teardown can then hang too.
 """
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -21,8 +21,6 @@ time, oldest lane first, until the cluster is idle.
 `python -m tests.transcripts.runner --rewrite` regenerates the files. Review the diff before you commit.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 import sys

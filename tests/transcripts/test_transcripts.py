@@ -1,7 +1,5 @@
 """Replays every transcript and compares the result with the recorded file."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.transcripts.runner import FOLDER, replay

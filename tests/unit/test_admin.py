@@ -1,7 +1,5 @@
 """The Python scaling API: requests to the coordinator, their results, and in-process end-to-end runs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """How the error-branch coverage tool finds error branches and decides whether they ran."""
 
-from __future__ import annotations
-
 from tests import error_branches
 
 SOURCE = """

@@ -1,7 +1,5 @@
 """One workload enters every fast path, and none if `fast_paths.ENABLED` is false."""
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from contextlib import closing

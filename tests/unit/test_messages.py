@@ -1,7 +1,5 @@
 """The messages package exports every message type, and each can be decoded and sent."""
 
-from __future__ import annotations
-
 import importlib
 import itertools
 import pkgutil

@@ -1,7 +1,5 @@
 """Error branches that no other test reaches, as found by `python -m tests.error_branches`."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import gzip

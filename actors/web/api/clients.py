@@ -4,8 +4,6 @@ Requests with the same credentials share one client, so a request costs no login
 requests travel in one frame.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

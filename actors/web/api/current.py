@@ -4,8 +4,6 @@ A device need not send everything in each reading: a van that reports only its b
 is therefore its newest reading, with the newest value of each attribute that the filter tests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The query parameters and the responses of the HTTP API. The OpenAPI document is generated from these types."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 import msgspec

@@ -4,8 +4,6 @@ The cluster checks the login again when the server connects as the caller. The f
 failed logins against the caller's address, which the cluster does not see.
 """
 
-from __future__ import annotations
-
 import base64
 import time
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Generates the OpenAPI document from the table of routes and their types."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from importlib.metadata import version
 from typing import Any, Final, NamedTuple

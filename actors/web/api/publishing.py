@@ -3,8 +3,6 @@
 A route responds after the cluster's acknowledgement. A repeated request publishes its readings again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import logging

@@ -5,8 +5,6 @@ would leave a gap that the caller cannot see. The stream ends instead, and the c
 the stored past.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -3,8 +3,6 @@
 Every failure is a JSON `Problem`. A request is authenticated before its body is read.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial

@@ -4,8 +4,6 @@ A login returns a session token, which the page sends in a header. A cookie woul
 because browsers send cookies to every port of a host.
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets
 from collections.abc import Hashable

@@ -1,7 +1,5 @@
 """The requests of the console's Clients screen: listing, disconnecting, and deleting sessions."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from functools import partial

@@ -4,8 +4,6 @@ The verdict itself is `cluster/health/verdict.py`. Its texts name the sinks, con
 restricted user gets only fixed sentences about what concerns that user.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 

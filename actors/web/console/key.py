@@ -3,8 +3,6 @@
 The key is kept in the store if the cluster has one, and otherwise in a file that only the cluster's owner can read.
 """
 
-from __future__ import annotations
-
 import secrets
 
 from actors.storage.database import StoreError

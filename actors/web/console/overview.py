@@ -1,7 +1,5 @@
 """Builds the data of the console's Cluster and Size screens from the coordinator's documents, without I/O."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple

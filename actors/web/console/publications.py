@@ -1,7 +1,5 @@
 """Reads recent publications from the log that the exit points write, and formats them for the console."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple

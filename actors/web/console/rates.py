@@ -6,8 +6,6 @@ console therefore averages over WINDOW_S, in which one such batch makes a differ
 another, so a layer that falls behind shows it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 

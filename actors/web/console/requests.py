@@ -1,7 +1,5 @@
 """How a screen declares its requests, and the one guard through which every change passes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

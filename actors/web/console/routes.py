@@ -8,8 +8,6 @@ are `{"error": ...}` with status 400 (bad request), 401 (bad token), 403 (not pe
 With `X-Kittiwake-Token`, a bad token gets 403, because a browser would take 401 as a rejection of the proxy's password.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

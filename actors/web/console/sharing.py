@@ -1,7 +1,5 @@
 """Shares work among the open consoles, so that ten pages cost the cluster no more than one."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """The console's Sinks screen: each sink's state, backlog and dead letters, and the requests to test and to resend."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import defaultdict

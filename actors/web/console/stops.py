@@ -5,8 +5,6 @@ connection point reports the state of recent notifications (`cluster/language/wh
 `unknown`.
 """
 
-from __future__ import annotations
-
 import base64
 from typing import Final, Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """The console's Try screen: explains a filter, tests it on recent publications, and streams its live matches."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shlex

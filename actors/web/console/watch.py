@@ -1,7 +1,5 @@
 """Polls the coordinator once on behalf of all open consoles, and keeps an hour of load samples."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

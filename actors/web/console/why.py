@@ -1,7 +1,5 @@
 """The console's Why screen: finds a publication, and traces its delivery to one client."""
 
-from __future__ import annotations
-
 import io
 import json
 import math

@@ -1,7 +1,5 @@
 """Queries that combine a station's readings, states and positions, and the search for readings that crossed a limit."""
 
-from __future__ import annotations
-
 import heapq
 from collections import defaultdict
 from collections.abc import Collection, Mapping

@@ -5,8 +5,6 @@ own index file. A narrower permission therefore never shows data indexed under a
 restores hours that the output has since deleted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -5,8 +5,6 @@ The read position in the output is saved in the same transaction. Neither a cras
 loses or duplicates readings.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping

@@ -1,7 +1,5 @@
 """`GET /history` and `GET /history.csv`: a station's readings of one quantity. `GET /track`: its way and its states."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections import Counter

@@ -1,7 +1,5 @@
 """Exports a chart as CSV, escaped so that a station's name cannot inject a spreadsheet formula."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

@@ -1,7 +1,5 @@
 """Downsamples a time range to at most POINTS_MAX points: raw readings if they fit, otherwise hours or days."""
 
-from __future__ import annotations
-
 from datetime import datetime, time, timedelta, tzinfo
 from itertools import pairwise
 from typing import Final, NamedTuple

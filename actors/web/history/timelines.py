@@ -4,8 +4,6 @@ Every report is stored, and marked if it differs from the one before it. Queries
 that is reported every second costs as much to show as its changes. Reports may be added in any order, and repeatedly.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby

@@ -5,8 +5,6 @@ after them decide which alarms are active. A stored start without an end proves 
 been removed or restarted since.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 

@@ -7,8 +7,6 @@ the cluster's time. A few dissenters mean wrong sensor clocks, and a majority me
 therefore jumps only if more stations agree on another time than on the current one.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Mapping
 

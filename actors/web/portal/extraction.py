@@ -1,7 +1,5 @@
 """Extracts what the map shows from a publication. The live map and the history both use it, so that they agree."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ ROW is a `StationRow`, and `others` lists the stations that measure only other q
 Only the latest delta is kept. A viewer that is further behind gets the `all` frame, so a slow browser needs no queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

@@ -3,8 +3,6 @@
 The map, its history and the console all use this module, so that they agree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, Literal
 

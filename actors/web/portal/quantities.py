@@ -5,8 +5,6 @@ user's devices send are added, if the cluster allows it (`storage/map_quantities
 because even a name may be another customer's secret.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

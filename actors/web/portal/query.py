@@ -4,8 +4,6 @@ The browser applies the visitor's limit. A filter such as `no2 > 40` would repor
 one that falls below it, which would leave a stale marker on the map.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ publisher instance restarts the series, or a replay that starts over in January 
 A running mean is the mean of hourly means, as in Directive 2008/50/EC, annex XI. An hour includes its end.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise

@@ -3,8 +3,6 @@
 All map queries for the quantity read from this one copy, so their results are consistent.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence

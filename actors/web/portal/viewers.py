@@ -9,8 +9,6 @@ the query changes. The caller keeps one subscription per entry of `Portal.pictur
 viewer's socket is writable.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """Limits the messages to one phone, without letting one alarm or the less severe ones hide another."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from actors.web.push.records import PushedAlarm

@@ -1,7 +1,5 @@
 """Decides which phones get an alarm, and words their messages. A phone learns only what its owner's map shows."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import cache

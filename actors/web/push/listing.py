@@ -1,7 +1,5 @@
 """Lists and deletes phones for `kittiwake sink phones`. Only the sending web server writes their records."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from typing import Any

@@ -11,8 +11,6 @@ An alarm's *tag* is a digest of its condition, kind and key. A phone's *place* i
 A phone whose owner's login is revoked gets one last message without alarms, and is then deleted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -3,8 +3,6 @@
 The package `pywebpush` has its own HTTP client, which would avoid the sender's address checks.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import secrets

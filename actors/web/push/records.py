@@ -3,8 +3,6 @@
 The records are encrypted, because the matched output may keep them, and they hold keys and people's locations.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import secrets

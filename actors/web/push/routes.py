@@ -9,8 +9,6 @@ A phone is stored only after its push service has accepted a first message, so i
 secret `auth` proves that a later request comes from the same browser, also after its session has expired.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

@@ -4,8 +4,6 @@ The server that holds the session is the only one that writes the records. After
 have held it meanwhile, so the records are loaded again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ A service answers for a stale subscription much as it does when it is down or re
 only if several of its phones fail while it accepts nothing for any other. Times are on the monotonic clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterable

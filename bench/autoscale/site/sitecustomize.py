@@ -3,8 +3,6 @@
 Python imports this module at its start, because the folder is on the cluster's PYTHONPATH.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

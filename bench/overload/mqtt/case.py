@@ -1,7 +1,5 @@
 """The parameters of one run, and the readings that the devices send."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

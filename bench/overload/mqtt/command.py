@@ -23,8 +23,6 @@ memory is not level, a real client gets less than half of its idle rate, `window
 its rate, or `stalled` delays the alarms more than on the baseline. A baseline's own failures do not affect it.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import dataclasses

@@ -1,7 +1,5 @@
 """Further subscribers of all readings, which are outside the ledger: real clients, and slow ones."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The devices' process. A device's backlog is only a number, and a reading is encoded when it is sent."""
 
-from __future__ import annotations
-
 import math
 from array import array
 

@@ -1,7 +1,5 @@
 """Compares what the devices have sent with what the subscribers have received."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Sequence
 from typing import NamedTuple

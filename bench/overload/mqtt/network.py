@@ -1,7 +1,5 @@
 """Non-blocking MQTT connections on one epoll set, in a process that serves calls from the benchmark."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import resource

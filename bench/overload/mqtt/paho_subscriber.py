@@ -1,7 +1,5 @@
 """A persistent paho subscriber with default settings, which prints a line for each message as `mosquitto_sub` does."""
 
-from __future__ import annotations
-
 from paho.mqtt.client import Client
 from paho.mqtt.enums import CallbackAPIVersion
 

@@ -1,7 +1,5 @@
 """The subscribers' process, which also times a light client's pings and logins."""
 
-from __future__ import annotations
-
 import json
 import time
 from array import array

@@ -1,7 +1,5 @@
 """The cases of `--table`, and its rows."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs one case against one checkout: logins, a closed loop, the overload, and the drain."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """Observes the broker during the overload: its memory, its status, and its growth."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import subprocess

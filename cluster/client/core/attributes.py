@@ -16,8 +16,6 @@ A model is also decoded again, to warn if subscribers will not get an equal one.
 done once for each *form*: the class, the attribute names, and the types of the values that had to be converted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any

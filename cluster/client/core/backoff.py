@@ -5,8 +5,6 @@ delay would be as long as the outage itself. So the delay stays short for a whil
 unless the broker has refused the client for a reason that frequent attempts make worse.
 """
 
-from __future__ import annotations
-
 import random
 
 STEADY_S = 10.0

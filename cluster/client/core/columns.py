@@ -1,7 +1,5 @@
 """Decode and validate a Notify frame, which carries a batch of notifications as parallel arrays (columns)."""
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

@@ -22,8 +22,6 @@ In a durable session, the broker redelivers everything unacknowledged. A notific
 credit and the copy is skipped (`positions.py`). Durable notifications have no holders: `unsettled.py` owns them.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import Counter
 from collections.abc import Collection, Container, Iterable

@@ -1,7 +1,5 @@
 """The notification queue of one stream."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 
 from cluster.client.core.notification import Notification

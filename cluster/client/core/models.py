@@ -5,8 +5,6 @@ ambiguous: `power.0` can be a list's element, a dict's item, or a field with tha
 validates and converts the values.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import typing
 from collections.abc import Callable, Collection, Mapping

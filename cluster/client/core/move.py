@@ -19,8 +19,6 @@ Rules run in the old session until it ends, and then transfer their state to the
 meanwhile, they restart and emit `restarted`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster.client.core.columns import Key, ReceivedNotification, split

@@ -1,7 +1,5 @@
 """The events that `ClientProtocol.receive` returns for the connection to act on."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from cluster.client.core.inbox import Inbox

@@ -14,8 +14,6 @@ Consecutive offers with the same acknowledgement level and validity are merged i
 frame. A chunk is split if the credit or the frame size limit requires it.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Callable, Sequence

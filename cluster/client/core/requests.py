@@ -14,8 +14,6 @@ Edge cases:
 * A resent close may be refused, because the new connection never had the subscription. That counts as closed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from typing import Literal

@@ -12,8 +12,6 @@ A subscription with `$names` receives older publications whenever its context ch
 `ServedInContext` instead tracks the last NOTIFICATIONS_KEPT notifications individually.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 
 from cluster.wire.sequences import Key, Watermarks

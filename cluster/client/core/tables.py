@@ -5,8 +5,6 @@ encodes its rows without a Python call per value. If a column has a nested or do
 `AttributePacker.pack` row by row instead, which produces the same bytes or a precise error.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections import Counter

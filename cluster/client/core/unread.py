@@ -17,8 +17,6 @@ A full, unread stream with the policy `block` blocks publishers for at most FORG
 After that, its oldest notifications are dropped and counted as "unread" until it is read again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from cluster.client.core.delivery import Delivery

@@ -21,8 +21,6 @@ subscription is returning the others.
 Notifications with the same claims share one dict, which is never modified. One each would double the cost of a read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Validates the arguments of `subscribe(group=...)`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ It does not reconnect, because another member may have read the partition in the
 discarded instead, and the member opens a new connection if it still has the lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Callable

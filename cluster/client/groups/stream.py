@@ -1,7 +1,5 @@
 """The subscription that `subscribe(group=...)` returns."""
 
-from __future__ import annotations
-
 import weakref
 from typing import NoReturn, Self, cast
 

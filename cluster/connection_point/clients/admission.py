@@ -6,8 +6,6 @@ which holds failures to the configured rate. Meanwhile new connections wait in t
 never counted.
 """
 
-from __future__ import annotations
-
 from cluster.messages import Instruction, RestAccepting
 
 FAILED = frozenset(

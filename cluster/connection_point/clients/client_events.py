@@ -7,8 +7,6 @@ One batch is in flight at a time, which keeps a connection point's events in ord
 never wait for their events: beyond QUEUED_MAX, events are counted and replaced by one `dropped` event.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from itertools import islice

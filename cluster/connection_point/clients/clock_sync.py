@@ -13,8 +13,6 @@ Passing stamps along with acknowledgements and logins would save these messages,
 coordinator, which a login does not wait for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -7,8 +7,6 @@
 A frame that is not allowed in the current state closes the connection, with a Bye that gives the reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cluster.config import Config

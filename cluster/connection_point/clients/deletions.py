@@ -1,7 +1,5 @@
 """Logs and counts unread notifications that are deleted with their session or subscription."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cluster.connection_point.clients.loss_log import LossLog

@@ -1,7 +1,5 @@
 """Reports dropped notifications to clients."""
 
-from __future__ import annotations
-
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters, count_drops
 from cluster.connection_point.state.output import Output

@@ -10,8 +10,6 @@ the time since (Lamport, Communications of the ACM 21(7), 1978). The floor lags 
 in twice within that time, on machines whose clocks differ by more, can lose its second login.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cluster.connection_point.state.membership import Membership

@@ -3,8 +3,6 @@
 Every loss is counted in exactly one line. The summary is a single line, because the log omits many similar ones.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 
 from cluster.connection_point.clients.refusal_log import NAME_MAX, PERIOD_MS

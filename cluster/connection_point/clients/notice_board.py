@@ -4,8 +4,6 @@ A *posted* notice stands until it is withdrawn: a connection point that joins or
 connection point handles its own notices at once, so with a single one nothing waits. Others get one batch per round.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from itertools import count

@@ -1,7 +1,5 @@
 """A rate-limited log of the connections that the broker closes and the requests that it refuses."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from cluster.connection_point.state.clock import Clock

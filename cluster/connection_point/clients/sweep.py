@@ -4,8 +4,6 @@ Visiting 10,000 connections at once would stall publications for 10 to 50 ms. Vi
 % of a core, so an entry without a near deadline can rest: it is skipped for several passes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import filterfalse
 from typing import Final, Generic, TypeVar

@@ -15,8 +15,6 @@ A pause is an edit to the permission PAUSED: the alarms end for their audience, 
 that was stopped instead would not know afterwards which devices have died or recovered meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache, partial
 

@@ -5,8 +5,6 @@ are gone. Each connection point ends those that it stores. It deletes the result
 publisher instance and sequence numbers from them, so that ends which are repeated after a crash are duplicates.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from cluster.conditions.publication import ending_of

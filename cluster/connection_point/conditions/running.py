@@ -5,8 +5,6 @@ starts runners for sessions that were restored from disk or moved here. The coor
 condition.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Final

@@ -8,8 +8,6 @@ the search has waited for it (`retained/in_flight.py`), so the fetcher leaves it
 A value whose live copy has not arrived is never left out, because that copy may never come.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from itertools import takewhile

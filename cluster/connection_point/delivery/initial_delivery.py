@@ -8,8 +8,6 @@ An `Initial` (`retained/initial.py`) is one subscription's progress. The methods
 `initial.number` the subscription's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from itertools import chain, islice, takewhile

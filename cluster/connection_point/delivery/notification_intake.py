@@ -7,8 +7,6 @@ and instance identifies duplicates. Notifications of a closed subscription are r
 none reaches the client after Done.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from operator import itemgetter
 

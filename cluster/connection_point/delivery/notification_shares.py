@@ -13,8 +13,6 @@ publication. In this example, session 7 gets publications 0 and 2, and session 9
     numbers        5  5 6   3    those subscriptions; `first:last` selects the bytes of one session's
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

@@ -11,8 +11,6 @@ notification. A report is sent DROP_REPORT_MS after the previous one, or earlier
 notifications, the answer to a subscription change, or the end of the connection.
 """
 
-from __future__ import annotations
-
 from cluster.config import Config
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.deletions import Deletions

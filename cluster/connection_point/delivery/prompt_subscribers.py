@@ -19,8 +19,6 @@ process, a slow subscriber can therefore seem prompt. Its publishers then wait, 
 measurement becomes exact. Each such mistake doubles the debt, so that the next one comes later.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from cluster.config import Config

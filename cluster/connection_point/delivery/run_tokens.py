@@ -5,8 +5,6 @@ token is withheld until every notification of its run is within the limit of its
 disk.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from functools import partial

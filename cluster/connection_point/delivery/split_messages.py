@@ -10,8 +10,6 @@ The readings stay separate for an SDK client, for a user who may not receive all
 rule or with `since`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from itertools import groupby, islice, starmap

@@ -16,8 +16,6 @@ client holds it back as if it had just refused it. Skipping it instead would bre
 flags and the client's cumulative acknowledgements rely.
 """
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections import deque
 from collections.abc import Collection, Iterable

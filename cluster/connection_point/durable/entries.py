@@ -1,7 +1,5 @@
 """The representations of a durable session's notification: in the queue, on disk, and in a Notify frame."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 import msgspec

@@ -5,8 +5,6 @@ notifications is then added, sent and removed as one slice of a list. Removing f
 reservation (`reservations.py`) or a move leaves a gap between two.
 """
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections.abc import Iterator
 from itertools import chain

@@ -1,7 +1,5 @@
 """Records the notifications removed from a durable session's queue, until they are reported to the client."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container
 

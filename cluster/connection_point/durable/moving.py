@@ -5,8 +5,6 @@ First the new home also registers the session's subscriptions, and queues their 
 (`export`). The new home merges both queues, and removes duplicates with the former home's watermarks (`take_over`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 import msgspec

@@ -10,8 +10,6 @@ positions, so that one table holds both kinds. A notification that also matches 
 and here, with the respective subscription numbers.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 

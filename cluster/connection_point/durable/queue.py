@@ -4,8 +4,6 @@ Positions are assigned in order. Each is unsettled, settled, or reserved for ret
 (`reservations.py`). Settled positions are stored as a low watermark plus ranges above it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from operator import attrgetter

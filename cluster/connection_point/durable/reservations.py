@@ -9,8 +9,6 @@ After a crash, the reservations and their progress are read from disk. The live 
 in the queue, because none of them can have been sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import islice

@@ -1,7 +1,5 @@
 """Rebuilds a durable session from disk after a restart."""
 
-from __future__ import annotations
-
 from cluster.config import Durable, Flow
 from cluster.connection_point.durable.entries import OwedNotification, decode_entries
 from cluster.connection_point.durable.queue import SharedUsage

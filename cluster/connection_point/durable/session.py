@@ -4,8 +4,6 @@ The session owns the parts that the package's docstring lists, and has the opera
 use a part directly for anything else, as in `session.settlement.reject(...)`.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Collection, Iterable
 from itertools import repeat

@@ -19,8 +19,6 @@ A notification lists the subscriptions that it matches. To *narrow* it is to tak
 remove the notification if none is left. That does not count as a loss.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from enum import Enum, auto

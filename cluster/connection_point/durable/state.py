@@ -1,7 +1,5 @@
 """The serialised state of a durable session, as saved to disk and as sent to another connection point."""
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.connection_point.durable.delivery_progress import Retry

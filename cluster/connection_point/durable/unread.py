@@ -1,7 +1,5 @@
 """Moves the notifications of paused subscriptions out of a durable session's queue, and back on resuming."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from msgspec.structs import replace

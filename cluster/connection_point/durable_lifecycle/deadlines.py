@@ -5,8 +5,6 @@ looked at every second, so its deadline is met as exactly as in a small cluster.
 age, so the sweep is enough for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -7,8 +7,6 @@ A session receives all notifications under one client key. Each connection publi
 acknowledgement for an earlier connection is not mistaken for one of the current connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from itertools import compress

@@ -12,8 +12,6 @@ Publishers then wait only at the quota, where the queue would otherwise drop not
 Time does not count while the session moves, or while this connection point cannot take a login.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cluster.connection_point.durable.settlement import Reader

@@ -1,7 +1,5 @@
 """Connects worker groups to the coordinator: relays the members' heartbeats, and reports and ends partitions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from msgspec.msgpack import decode, encode

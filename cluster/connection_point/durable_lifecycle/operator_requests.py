@@ -4,8 +4,6 @@ The dead-letter file is append-only. A resent letter is therefore recorded by a 
 back in the queue on disk. A crash in between leaves the letter listed, so it can be duplicated but not lost.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

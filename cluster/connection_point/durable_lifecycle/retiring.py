@@ -4,8 +4,6 @@ That is what was matched before they subscribed. A barrier brings it here, the s
 in the output, and the sink settles the queue up to there. After a restart or a move, these steps begin again.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

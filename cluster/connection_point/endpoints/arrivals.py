@@ -8,8 +8,6 @@ If the session does not come, or the client has connected again meanwhile, the c
 So is a socket that returns because it could not be passed, unless the client has closed it meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -13,8 +13,6 @@ The forwarder also sends an SDK client's frequent pings. From the home, each wou
 would arrive during a recovery, so that the client would reconnect. The home pings only at the heartbeat interval.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol

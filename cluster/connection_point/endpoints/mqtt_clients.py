@@ -8,8 +8,6 @@ A device's single reading takes a shorter path: it needs no frame in either dire
 Likewise, a persistent session's QoS 1 notifications are sent and settled as ranges, without frames.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple

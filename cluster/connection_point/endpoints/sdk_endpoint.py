@@ -1,7 +1,5 @@
 """The endpoint of a client that speaks the SDK's wire protocol."""
 
-from __future__ import annotations
-
 import re
 
 from cluster.connection_point.clients.connections import Connections

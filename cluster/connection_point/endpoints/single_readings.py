@@ -8,8 +8,6 @@ Most of a reading's cost is the first access to each of its device's objects. Th
 updates what all devices share once per round.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 

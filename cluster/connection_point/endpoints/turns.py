@@ -5,8 +5,6 @@ allowance wait in the connection's backlog for a later round, and its socket is 
 the client's write buffer is full, and while `ClientRequests` cannot accept them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cluster.connection_point.client_requests import ClientRequests

@@ -5,8 +5,6 @@ rechecked here with the exact values. Subscriptions share identical predicates, 
 that position moves, only one predicate is rebound.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 from collections import OrderedDict, deque

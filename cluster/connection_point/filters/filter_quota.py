@@ -4,8 +4,6 @@ Only a client's request to add or enlarge a filter is rejected. Filters that are
 grow through a role change are always accepted, so a user can exceed the quota.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from weakref import WeakValueDictionary

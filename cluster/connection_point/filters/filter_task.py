@@ -3,8 +3,6 @@
 `run` takes lower limits than the task's own for a trial, which shows whether a filter is cheap.
 """
 
-from __future__ import annotations
-
 import copy
 from typing import Generic, NamedTuple, TypeVar, cast
 

@@ -3,8 +3,6 @@
 Rates are measured between two requests, so they cost nothing while no operator asks. The first answer has none.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from itertools import islice

@@ -6,8 +6,6 @@ were near their limit then. The cost therefore does not grow with the number of 
 The fullest quotas are reported as well, for the coordinator's check before a move (`coordinator/budgets.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from operator import attrgetter
 

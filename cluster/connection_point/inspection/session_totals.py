@@ -4,8 +4,6 @@ With many sessions, a *pass* sums a batch of them in each tick. A session with a
 skip it, unless it gets notifications. The subscription total needs no pass, because it is adjusted for each change.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Names what is slowing a connection point's publishers, for the health verdict (`cluster/health/verdict.py`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from cluster.connection_point.delivery.prompt_subscribers import AMPLE_WINDOW

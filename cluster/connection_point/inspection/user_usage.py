@@ -1,7 +1,5 @@
 """Answers `ListUsage`: each user's resource usage at one connection point, and the role limits it has reached."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

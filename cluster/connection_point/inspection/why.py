@@ -9,8 +9,6 @@ The answer is a JSON document with up to two parts:
 the publication's attributes are not known here and evaluation would take processor time from the clients.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, cast

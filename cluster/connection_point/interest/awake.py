@@ -8,8 +8,6 @@ A source *fits* if the subscription could match a reading that the source has an
 sleep without hearing from the broker. A *sync* is a round trip to all connection points (`peers.py`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass

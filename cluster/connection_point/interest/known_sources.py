@@ -10,8 +10,6 @@ Tasks run one at a time, under a CPU budget. Those that can widen an answer are 
 tick. If urgent work falls a second behind, every source is answered as wanted, and examined again later.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from dataclasses import dataclass

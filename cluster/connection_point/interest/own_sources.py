@@ -7,8 +7,6 @@ filters; any other is wanted entirely or not at all. A *card* describes a source
 A gateway is also sent its *placed reports*: the conditions for which it sends aggregates instead of readings.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, deque
 from dataclasses import dataclass, field

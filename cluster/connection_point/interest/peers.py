@@ -6,8 +6,6 @@ its answers arrive before its acknowledgement. `sync` only records a request. `I
 order, announcements, answers, acknowledgements (`answer_syncs`) and the requested sync (`send_sync`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from cluster.connection_point.channel import PeerChannel

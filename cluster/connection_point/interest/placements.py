@@ -5,8 +5,6 @@ Every connection point has all definitions, so the one with a gateway's connecti
 that runs a report leaves its filter out of the interest in that gateway (`wishes.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """Validates an announcement, and applies the user's role to it, as the broker will to the source's readings."""
 
-from __future__ import annotations
-
 from cluster.errors import FilterError, NotPermittedError, RefusedError
 from cluster.interest.announcement import CONJUNCTIONS_MAX, Announcement, without
 from cluster.interest.cards import DETAILS_BYTES

@@ -1,7 +1,5 @@
 """Dispatches the frames and messages about sources, and schedules the work of the other parts."""
 
-from __future__ import annotations
-
 from cluster.conditions.runner import OF_READINGS
 from cluster.config import Config
 from cluster.connection_point.channel import PeerChannel

@@ -3,8 +3,6 @@
 The filters are those that the matchers have, so they include the user's permission and the slack for `$names`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from functools import lru_cache

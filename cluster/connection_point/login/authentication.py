@@ -14,8 +14,6 @@ The delay slows down guessing, and makes an unknown user name take as long as a 
 order of the Hellos, so a slow password check delays all of them and does not reveal which users have a password.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

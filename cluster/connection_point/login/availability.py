@@ -7,8 +7,6 @@ reason.
 A recovery does not make a connection point unavailable: it pauses the whole cluster, so no other would do better.
 """
 
-from __future__ import annotations
-
 from cluster.connection_point.login.login import Login
 from cluster.connection_point.state.output import Output
 from cluster.messages import ServeClients, SuspendClients

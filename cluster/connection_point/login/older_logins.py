@@ -5,8 +5,6 @@ point is away, the login is posted as a notice too. Reports may thus be late or 
 and affects nothing newer.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

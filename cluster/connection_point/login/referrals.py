@@ -13,8 +13,6 @@ that the partner has turned away logs in at home again, and lists that partner a
 Only clients that neither publish nor define conditions are referred, because they would do so at the partner.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Collection
 

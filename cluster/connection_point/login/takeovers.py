@@ -17,8 +17,6 @@ late is dropped (`mqtt/will_watch.py`). With a matched output, CONNACK then wait
 (`clients/clock_sync.py`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container
 from functools import partial

@@ -4,8 +4,6 @@ A *barrier* is a view change, usually one that changes no slice. When all exit p
 notification that was in flight at its start has arrived. One barrier serves all connection points that wait for one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cluster.connection_point.state.membership import Membership

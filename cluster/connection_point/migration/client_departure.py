@@ -5,8 +5,6 @@ points. A client that was asked finishes its move even if the departure is cance
 handovers. When the last session has gone, the coordinator removes this connection point.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

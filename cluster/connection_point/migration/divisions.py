@@ -15,8 +15,6 @@ Neither the donor nor the new part migrates between the cut and the coordinator'
 restarted donor would not know whether the new part had migrated or had never arrived, and could create it twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, Literal
 

@@ -4,8 +4,6 @@ The stored cut is the session itself, with its queue, rule state and marks, and 
 `SavedState.frozen_to`. `session_receiver.py` has the other side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum, auto
 

@@ -27,8 +27,6 @@ A cargo without a disk is sent as soon as it is cut. It ends with the process th
 Its will does have a disk, and stays with the donor until `taken` (`mqtt/will.py`).
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -7,8 +7,6 @@ the *successor*, and begins the handover. The cut follows the last notification 
 the cut. A client without subscriptions, or whose SDK names no successor, only waits for the barrier.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

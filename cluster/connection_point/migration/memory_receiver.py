@@ -8,8 +8,6 @@ The cut takes effect with the client's MoveOver, because only the client knows w
 connection. If not, its rules restart, and the SDK removes the duplicates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from cluster.connection_point.channel import PeerChannel

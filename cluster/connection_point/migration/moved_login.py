@@ -1,7 +1,5 @@
 """The login of an MQTT connection that continues at another connection point. Its password is not kept."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -9,8 +9,6 @@ That is possible if the socket is there already, or is a plain TCP socket on the
 disconnected once it is quiet, and its will is held.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -17,8 +17,6 @@ A copy is discarded on CancelMove, or when the donor leaves the view. A donor le
 then the session has ended or moved elsewhere.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial

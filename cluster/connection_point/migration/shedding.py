@@ -11,8 +11,6 @@ but would sort the clients by kind, so that every error in the costs became an i
 that reports once a minute, and just has, for a busy one.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict, deque
 from collections.abc import Collection, Generator, Iterator

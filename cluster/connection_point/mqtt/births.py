@@ -3,8 +3,6 @@
 An edge node behind a bridge does not repeat its birth when the bridge reconnects, which may be to any connection point.
 """
 
-from __future__ import annotations
-
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.journal import Journal, SaveBirth
 from cluster.connection_point.state.clock import Clock

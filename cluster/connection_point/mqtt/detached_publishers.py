@@ -4,8 +4,6 @@ Each such publication gets a temporary session, which lasts until the acknowledg
 and recoveries treat it like any other publication.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 from typing import NamedTuple

@@ -4,8 +4,6 @@ They belong to the durable session, so they survive a crash and move with it. `c
 `receipts.py` use them. A *receipt* records an incoming QoS 2 message, so that it is published only once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TypeVar

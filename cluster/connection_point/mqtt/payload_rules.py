@@ -1,7 +1,5 @@
 """Builds the MQTT payload reader from the configuration."""
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

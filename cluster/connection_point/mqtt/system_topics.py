@@ -5,8 +5,6 @@ directly to the subscriber. As ordinary publications they would also reach the m
 with the filter `true`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 from importlib.metadata import version

@@ -28,8 +28,6 @@ from a cut. If the donor of a clean session crashes or gets no `taken`, its copy
 too, and `Wills.claims` decides which one remains.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 

@@ -5,8 +5,6 @@ two, and no subscriber could receive a will before the next start anyway. After 
 cluster serves, and last longer while other devices keep returning.
 """
 
-from __future__ import annotations
-
 from cluster.connection_point.state.clock import Clock
 
 RETURNING_MAX_MS = 600_000

@@ -17,8 +17,6 @@ and no connection point knows another device with that digest. The one with the 
 `match`. The topic alone does not count: a device that wakes up would cancel a dead one's will on a fleet's topic.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Final, NamedTuple

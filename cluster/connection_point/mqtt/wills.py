@@ -4,8 +4,6 @@ The other parts report what has happened to a connection or a session, and ask w
 Nothing else writes a will to disk, begins or ends its hold, or publishes it.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -11,8 +11,6 @@ A cut that nobody waits for is *staggered*: the exit points are asked in turns. 
 counts its next segment's age from then, so they would otherwise always load their shared cores and disks together.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from cluster.connection_point.clients.clock_sync import ClockSync, spans_logs

@@ -5,8 +5,6 @@ ordinary session they bypass the queue, and travel in frames of their own: the c
 duplicates of the later publications that its other subscriptions have received.
 """
 
-from __future__ import annotations
-
 import msgspec
 import numpy as np
 

@@ -4,8 +4,6 @@ The *past* is the rows of the matched output. A `Cursor` is a subscription's pos
 whose rows are missing. All times are in microseconds since 1970.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

@@ -21,8 +21,6 @@ evicts them if its connection ended with a QoS 2 receipt, if its connection poin
 crashed without a persistent MQTT session of it, or if the announcement was lost in a failure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cluster.connection_point.publishing.outcomes import OutcomeCounters

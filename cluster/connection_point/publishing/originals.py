@@ -4,8 +4,6 @@ The HTTP API splits a message itself, and publishes the readings through the SDK
 it splits the original again, and uses it only if that gives exactly the published readings.
 """
 
-from __future__ import annotations
-
 from cluster.config import ClientLimits
 from cluster.connection_point.retained.store import attributes_of, well_formed
 from cluster.mqtt.payloads import PayloadReader

@@ -9,8 +9,6 @@ never acknowledged.
 A publication may be acknowledged again after a recovery. Only its first outcome is counted.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, MutableMapping
 

@@ -18,8 +18,6 @@ No application waits for the acknowledgement of a publication with `ack="none"` 
   renew its credit more often either.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import insort
 from collections import deque

@@ -7,8 +7,6 @@ The publisher's later publications wait too, to keep their order. Alarms must ar
 for longer than HOLD_MS, or while the journal waits.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 
 from cluster.connection_point.journal import Journal

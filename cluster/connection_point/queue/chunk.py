@@ -1,7 +1,5 @@
 """A batch of one client's notifications in columnar form, which an outbox queues, splits, joins and sends."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

@@ -11,8 +11,6 @@ The claims on one value are stored as disjoint columns of subscription numbers. 
 for a client with ten thousand subscriptions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import lru_cache

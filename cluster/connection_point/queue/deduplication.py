@@ -1,7 +1,5 @@
 """Updates a session's own watermarks (`marks.py`) and its recent publishers, and stores those of a durable one."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 
 from cluster.connection_point.queue import recent_publishers

@@ -1,7 +1,5 @@
 """Counts the notifications that a client's queue has dropped, by reason, for metrics and for the client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType

@@ -4,8 +4,6 @@ A notification is in flight from when it is sent until the client reports it con
 limits their number, and a byte limit their size. One notification may exceed the byte limit.
 """
 
-from __future__ import annotations
-
 
 class Flight:
     """The notifications in flight to one client. `sent` and `consumed` count from the start of the session."""

@@ -11,8 +11,6 @@ skew. Notifications that were already sent to the client are not recalled.
 A split message of which the new permission admits only some readings is reduced to those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import lru_cache

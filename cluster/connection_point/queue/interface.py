@@ -1,7 +1,5 @@
 """The interface that the in-memory `MemoryQueue` and the on-disk `DurableSession` have in common."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import NamedTuple, NewType
 

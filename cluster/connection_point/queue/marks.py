@@ -23,8 +23,6 @@ subscriber held up the publisher and then a slice died. The session may then rec
 the price of not tracking every publisher forever.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 import numpy as np

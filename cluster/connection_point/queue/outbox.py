@@ -30,8 +30,6 @@ publisher waits for a notification that will be dropped. A changed policy applie
 the notifications of closed subscriptions without counting them as drops.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass

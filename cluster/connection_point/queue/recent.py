@@ -4,8 +4,6 @@ The history keeps references to the notifications' columns, without payloads. No
 until an operator asks. All clients share the limits, so a busy connection point covers a shorter time.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from dataclasses import dataclass
 from itertools import islice

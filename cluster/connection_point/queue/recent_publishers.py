@@ -12,8 +12,6 @@ or restart. `marks.py` explains why that is long enough. To that end, time is di
 the list covers the current and the previous one. No period ends while the session is migrating.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from zlib import crc32

@@ -8,8 +8,6 @@ A session without a disk passes through CUTTING and UNCONFIRMED at once. A resta
 or ARRIVING, and no other session at all.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from cluster.messages.handover import Match

@@ -11,8 +11,6 @@ moved still discard it, by a copy of the retired watermarks that lasts until a r
 Only a recovery puts a watermark ahead, so this happens once per recovery or start, and only if a session has marks.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from operator import itemgetter

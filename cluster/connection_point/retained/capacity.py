@@ -12,8 +12,6 @@ rules another (`sharer_of`). The limits can be exceeded in two ways:
 The `shortage` methods return why one more message exceeds `factor` times a limit, or None if it fits.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from cluster.config import ValidSettings

@@ -10,8 +10,6 @@ The key belongs to a connection, not to a publisher. A publisher that has reconn
 publication at a peer, which only the full protocol finds.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Collection, Container, Iterable
 

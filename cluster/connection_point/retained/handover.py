@@ -1,7 +1,5 @@
 """Hands a departing connection point's retained messages to a peer, one acknowledged batch at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import islice

@@ -12,8 +12,6 @@ Older values can also arrive after that time, or be retransmitted after a crash.
 result lists their sequences (`RecentValues`), and the subscription drops them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence

@@ -14,8 +14,6 @@ by the hash of a value, which bounds their memory: a collision only adds a candi
 narrows that filter. The new index is built in steps, and searches scan the store until it is complete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from functools import lru_cache

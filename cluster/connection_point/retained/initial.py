@@ -16,8 +16,6 @@ publisher's later ones are skipped in the results. If the result is delivered fi
 A durable session persists the merge position and the deduplication state with its queue (`durable/`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from itertools import filterfalse

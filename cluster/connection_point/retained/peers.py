@@ -1,7 +1,5 @@
 """The connection points that exchange requests about retained messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cluster.messages import AboutRetained

@@ -39,8 +39,6 @@ Why exactly one publication wins, and the right one:
 Subscribers may still receive live publications from different publishers in different orders.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial

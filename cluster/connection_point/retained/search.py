@@ -1,7 +1,5 @@
 """Finds one page of the retained messages that match a filter, in the order of their ids."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Set
 

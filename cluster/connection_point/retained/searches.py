@@ -4,8 +4,6 @@ Searches share a scan budget in each round, so that a large one does not delay l
 *looks*: one look tests a small filter on one retained message, and takes about 5 µs.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

@@ -14,8 +14,6 @@ Withdrawals and handovers are acknowledged only once they are on disk. A departi
 publications that it has handed over are deleted from its own disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -22,8 +22,6 @@ Expiry uses the Tick clock in memory and wall-clock time on disk. Changing the s
 expiry, but the remaining time never exceeds the original time to live.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

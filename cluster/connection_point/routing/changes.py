@@ -10,8 +10,6 @@ A durable session's change is *gated* while it waits for its disk write (`state/
 applied it first, a crash could restore a subscription that has missed publications.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -5,8 +5,6 @@ its first subscription, before any publication can match. All ids are sent again
 up, because the exit point may have restarted. So are the subscriptions that use the output as their queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster.messages import EXIT_POINT, Instruction, NameClients, Peer, Send

@@ -5,8 +5,6 @@ buffered until the end of the event or, while a single client has queued frames,
 subscriptions need only a few dozen messages. Adding one kind first flushes the other kind for the same access point.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from cluster.connection_point.state.output import Output

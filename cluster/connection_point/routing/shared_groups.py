@@ -5,8 +5,6 @@ session. Its queue uses the drop_oldest policy. The exit point chooses which mem
 (`exit_point/shared_groups.py`). If the group's name ends in `per KEY`, it chooses by that key.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Collection
 

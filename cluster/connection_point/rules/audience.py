@@ -15,8 +15,6 @@ The NGSI server's own records, and its internal attributes in an entity, are del
 A gateway's summary is delivered only to the report for which it was computed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any

@@ -8,8 +8,6 @@ connected publisher that cannot be asked, such as an older gateway, may be in th
 therefore count from the arrival of their newest reading.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cluster.connection_point.channel import PeerChannel

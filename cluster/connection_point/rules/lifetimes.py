@@ -5,8 +5,6 @@ subscription then matches nothing, but stays open until the client closes it, so
 receives what was queued. A durable session stores the start of the lifetime in the subscription's text.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from itertools import count

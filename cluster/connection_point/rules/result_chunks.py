@@ -1,7 +1,5 @@
 """Encodes a rule's results as notifications for a client's queue."""
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.connection_point.queue.chunk import Chunk

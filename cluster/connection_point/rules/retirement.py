@@ -1,7 +1,5 @@
 """Deletes a retired device's state from rules, at the request of a client or of the coordinator."""
 
-from __future__ import annotations
-
 from cluster.conditions.definition import check_device
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.rules.runner import ROW_US, RuleRunner, is_migrating

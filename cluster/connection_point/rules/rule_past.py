@@ -1,7 +1,5 @@
 """Runs the rule of a subscription with `since` on stored publications, whose times drive the rule's clock."""
 
-from __future__ import annotations
-
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.records import Session

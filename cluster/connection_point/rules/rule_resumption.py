@@ -7,8 +7,6 @@ has processed, and processes the rest.
 If the state is missing or unreadable, the rule starts empty and the client receives a `restarted` result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

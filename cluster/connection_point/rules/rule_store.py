@@ -8,8 +8,6 @@ Besides the rule's own records (`cluster/rules/records.py`), a subscription has 
 reading in its backlog and per retained message that the rule has yet to process.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 import msgspec

@@ -21,8 +21,6 @@ connection: a client that resubscribes first receives a "restarted" result. Rule
 permission changes, because their state may hold readings that the user may no longer receive.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

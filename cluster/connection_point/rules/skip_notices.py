@@ -5,8 +5,6 @@ to the subscribers of a shared rule. Notices bypass the session's queue and are 
 numbering of results nor flow control. The interval between the notices of one rule and reason doubles each time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

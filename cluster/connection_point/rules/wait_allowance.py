@@ -6,8 +6,6 @@ A device that waits for its acknowledgement or its login sends its next reading 
 rule with `silent`, a wait therefore counts for as long again after its end, but at most for the rule's duration.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

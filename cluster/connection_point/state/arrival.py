@@ -1,7 +1,5 @@
 """What the receiver holds for a session without a disk, while its residence is ARRIVING."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from cluster.connection_point.queue.chunk import Chunk

@@ -1,7 +1,5 @@
 """The connection point's clock, which is driven by events."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

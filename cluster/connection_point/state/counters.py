@@ -1,7 +1,5 @@
 """The connection point's counters, which `ConnectionPoint.gauges` reports."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any, get_args

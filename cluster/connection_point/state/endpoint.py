@@ -9,8 +9,6 @@
 An endpoint passes its client's frames to `Turns.submit`. The connection point replies by calling `send`.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 

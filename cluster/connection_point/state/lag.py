@@ -1,7 +1,5 @@
 """What is measured about a subscriber that has a backlog. `delivery/prompt_subscribers.py` explains the terms."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The connection point's cluster membership."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, Peer

@@ -1,7 +1,5 @@
 """The buffer of I/O instructions that a connection point's state machine returns to the code that runs it."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import accumulate, pairwise
 

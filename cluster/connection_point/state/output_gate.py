@@ -18,8 +18,6 @@ The hard case is a recovery, which sends the subscriptions as they are in memory
 the coordinator has Rebuilt from every connection point, and Rebuilt waits here.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cluster import messages

@@ -1,7 +1,5 @@
 """Orders the sessions of a bulk deletion by client id, so that no batch has to scan all sessions again."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from itertools import islice

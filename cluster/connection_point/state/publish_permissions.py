@@ -7,8 +7,6 @@ A publication resent after a reconnect is authorised again, possibly under a cha
 remembers the first outcome, which stays in effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final

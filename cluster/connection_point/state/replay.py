@@ -14,8 +14,6 @@ A durable session stores the position among the subscription's rule records, as 
 each write has changed. A new snapshot replaces them when they have grown to several times its size.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Sessions that are still moving here are listed separately, and `find` does not return them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

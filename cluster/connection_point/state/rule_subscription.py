@@ -1,7 +1,5 @@
 """The state of one subscription with a rule: the running rule, and a backlog of readings that it cannot process yet."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar

@@ -1,7 +1,5 @@
 """Indexes the subscriptions to shared rules, so that finding a rule's subscribers does not visit every session."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from cluster.conditions.definition import shared_name

@@ -1,7 +1,5 @@
 """The connections and sessions of a connection point."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from cluster.connection_point.state.prefix_index import PrefixIndex

@@ -1,7 +1,5 @@
 """The bounded buffer of one client's trace. See `traces.py`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -5,8 +5,6 @@ follows a client to another connection point, survives a replaced process, and e
 A connection refers to its traces, so other clients cost nothing but the test for an empty tuple.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any

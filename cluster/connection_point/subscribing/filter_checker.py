@@ -5,8 +5,6 @@ A client receives only the verdict on its own filter. Users with a restricted re
 the verdict reveals something about all publications.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 import msgspec

@@ -8,8 +8,6 @@ A filter with `$names` needs two tasks: one parses the text, and one normalises 
 context change repeats the second (`context/switching.py`).
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -10,8 +10,6 @@ While a bucket is overdrawn, that user's subscription requests wait. Anonymous c
 typical ones are never delayed.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cluster.connection_point.state.clock import Clock

@@ -14,8 +14,6 @@ Shared-subscription groups are per role, so step 2 also moves subscriptions to t
 session survives when its user is disabled, and ends when the user is removed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from cluster.conditions.definition import shared_definition, shared_form, shared_name

@@ -1,7 +1,5 @@
 """Handles Subscribe and Unsubscribe: has the request validated, updates the matchers, and replies once they confirm."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import msgspec

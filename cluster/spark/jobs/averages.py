@@ -8,8 +8,6 @@ A period has the columns averaging, station, quantity, start (UTC), hours (its l
 adjacent periods), day, year, mean, coverage and complete.
 """
 
-from __future__ import annotations
-
 from functools import reduce
 
 from pyspark.sql import Column, DataFrame, Window

@@ -1,7 +1,5 @@
 """Draws the report's charts as SVG."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from datetime import date, datetime, timedelta

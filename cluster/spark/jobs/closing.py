@@ -9,8 +9,6 @@ forever.
 The window column has no watermark of its own, but carries Spark's watermark metadata.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from pyspark.sql import DataFrame

@@ -7,8 +7,6 @@ AROUND_S on both sides, and `before` and `after` are the adjacent margins. View 
 the output of `kittiwake transitions --json` if given, and otherwise when they are less than the margin apart.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

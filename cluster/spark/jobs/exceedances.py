@@ -12,8 +12,6 @@ but never counts as an exceedance. If a limit requires several consecutive hours
 Streaming updates only the exceedances of hourly limits without groups. Everything else needs a batch run.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pyarrow as pa

@@ -7,8 +7,6 @@ A reading holds until the station's next reading of the same quantity. If that c
 later, the time between them counts as without data, and the gap ends an excursion. The last reading has no duration.
 """
 
-from __future__ import annotations
-
 from functools import reduce
 
 from pyspark.sql import Column, DataFrame, Window

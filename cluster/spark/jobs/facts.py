@@ -1,7 +1,5 @@
 """Aggregates the log with Spark into the small, plain data that the HTML report shows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from datetime import date, datetime, timedelta
 from typing import Any

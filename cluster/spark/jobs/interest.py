@@ -14,8 +14,6 @@ Streaming updates everything except overlap and ranges. `interest_sums` keeps th
 earlier total, so that a replayed batch is counted once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import reduce

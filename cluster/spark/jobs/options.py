@@ -1,7 +1,5 @@
 """The options of the analytics jobs, which are validated before Spark starts."""
 
-from __future__ import annotations
-
 import zoneinfo
 from pathlib import Path
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Renders the report as one self-contained HTML page, without scripts or external resources."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from html import escape
 from pathlib import Path

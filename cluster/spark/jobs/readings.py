@@ -6,8 +6,6 @@ Readings are assigned to hours and days by the column `moment`. If timestamps ma
 `moment` is one microsecond earlier, so that midnight belongs to the previous day. `local` is `moment` in local time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """The `report` job: a self-contained HTML page about the log, built by `facts.py`, `charts.py` and `page.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs an analytics job in batch mode (`run_batch`) or as a stream (`start`, `follow`), and reports progress."""
 
-from __future__ import annotations
-
 import json
 import re
 import threading

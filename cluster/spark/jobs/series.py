@@ -7,8 +7,6 @@ Only numbers are readings. The table `series_values` counts the other values, so
 "90.0" does not vanish unnoticed. The pipeline (`cluster/spark/pipeline/`) converts such text, and corrects late data.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pyspark.sql import Column, DataFrame

@@ -14,8 +14,6 @@ file per station, and only the Delta Lake table merges them, so a live stream is
 (`cluster/spark/pipeline/`).
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import uuid

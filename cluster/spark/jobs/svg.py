@@ -4,8 +4,6 @@ Unlike matplotlib's SVG, these shapes take their colours from the page's light o
 keep text accessible to screen readers.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

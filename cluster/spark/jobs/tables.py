@@ -8,8 +8,6 @@ affected month, so replaying a micro-batch is harmless. A table belongs either t
 both.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable

@@ -8,8 +8,6 @@ Readings are first reduced to the top k per slide. A stream merges each micro-ba
 no other state and no watermark. Readings are identified by slot and offset, so replaying a batch is harmless.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pyarrow as pa

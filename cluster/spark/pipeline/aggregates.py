@@ -8,8 +8,6 @@ Aggregates can outlive their rows. Windows before the *border* may have lost row
 replaces their values. "Format 1" is the older storage format (`state.FORMAT`), which had fewer columns.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import time

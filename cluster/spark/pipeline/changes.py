@@ -1,7 +1,5 @@
 """Reads the aggregates that have changed since a consumer's position, in bounded memory and without a Spark session."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from collections.abc import Iterator

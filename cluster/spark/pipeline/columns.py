@@ -1,7 +1,5 @@
 """The columns of the tables, and the decision which attributes become columns."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Mapping

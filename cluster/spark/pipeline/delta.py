@@ -6,8 +6,6 @@ fails. The state is stored in the commit's `commitInfo`, and a `txn` action name
 RESTORE reverts it, and each change of it aborts the transactions of other programs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

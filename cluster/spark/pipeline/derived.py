@@ -3,8 +3,6 @@
 An expression sees attributes, not columns, whose names and types depend on what arrived first.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@
 the previous window of its series (see `windows.py`), so storing one window can also change the next.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from weakref import WeakKeyDictionary

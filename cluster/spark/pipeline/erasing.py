@@ -7,8 +7,6 @@ the device's aggregates are deleted, and those of its later readings are then co
 An empty file `TABLE-REQUEST` beside the request exempts a table, which belongs to another cluster.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Names the features of a Delta table that a reader or writer of plain Parquet files would violate."""
 
-from __future__ import annotations
-
 import pyarrow as pa
 from deltalake import DeltaTable
 

@@ -1,7 +1,5 @@
 """Decides which files of a table a step reads or rewrites, so that its cost does not grow with the table."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import accumulate, pairwise

@@ -8,8 +8,6 @@ The first attempt is usually a *trial*: a faster query that only detects whether
 batch is written again with the general query, after Spark has listed its attributes if they are not known.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import time

@@ -1,7 +1,5 @@
 """Divides time into the windows of a period, by the local clock. All times are Unix microseconds."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from datetime import datetime, timedelta

@@ -4,8 +4,6 @@ Where a value is stored depends on what arrived first: in a numeric column, as t
 alike, under the attribute's own name, so the aggregates do not depend on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

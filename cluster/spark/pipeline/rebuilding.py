@@ -4,8 +4,6 @@ The new files are written beside the old ones, and one commit exchanges them. Re
 after a kill the rebuild starts again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 from collections.abc import Callable, Iterator

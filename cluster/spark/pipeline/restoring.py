@@ -10,8 +10,6 @@ output) has a map per type instead. The conversion first *tags* each value, as t
 Values that the `derive` setting has computed are left out. Columns whose names start with KEPT are passed through.
 """
 
-from __future__ import annotations
-
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 

@@ -4,8 +4,6 @@ Each commit records how far its table has come, and a round derives its work onl
 killed between any two commits therefore leaves nothing but unused files, which the vacuum deletes.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterator

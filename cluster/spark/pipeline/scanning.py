@@ -4,8 +4,6 @@ A slice can end inside a window. That window is held back, and merged with its r
 terms, see `windows.py` (series) and `periods.py` (moment).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise

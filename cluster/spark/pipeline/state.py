@@ -1,7 +1,5 @@
 """The state that each commit of a table records, and the decision which rows of the log the next batch reads."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads the status of the tables from their commits and from the log's manifests, without a Spark session."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

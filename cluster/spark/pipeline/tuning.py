@@ -1,7 +1,5 @@
 """The settings of Spark and its JVM, for a process that runs many small queries and a few large ones."""
 
-from __future__ import annotations
-
 from pyspark.sql import SparkSession
 
 from cluster.spark.session import JAVA_OPTIONS, QUERY_SETTINGS

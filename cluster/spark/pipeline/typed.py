@@ -9,8 +9,6 @@ a query omits whatever the batch's *shape* rules out: its attributes, and which 
 `integers`, `flags`, `strings`) each occurs in. The temporary column `own` is the time that the device has sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from functools import cache
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Brings a table's state up to date with what other programs have done, and merges and expires its rows."""
 
-from __future__ import annotations
-
 import logging
 import secrets
 import time

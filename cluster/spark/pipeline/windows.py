@@ -14,8 +14,6 @@ and an increase of 50. Besides `id`, `series` and `_resets`, an element has thes
     version                                the version of the table in which it last changed
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

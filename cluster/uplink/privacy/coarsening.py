@@ -1,7 +1,5 @@
 """Rounds the places, numbers and times in a reading's attributes. Null stays null."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from functools import lru_cache

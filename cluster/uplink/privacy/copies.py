@@ -10,8 +10,6 @@ There are three kinds of evidence:
   If it may have created any name, an equal boolean or small number proves nothing, and the reading is withheld.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final

@@ -4,8 +4,6 @@ Nested objects and lists become attributes with dotted paths. A rule for `name` 
 `name.first` and, in a batch of readings, `0.name`. A name therefore matches any run of whole segments in a path.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Evaluates the privacy rule `never`, on outgoing readings and on the input of conditions with outgoing results."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ The privacy rules see attributes, but subscribers get the payload. A payload the
 every value in it is also an attribute that leaves. Any other payload is written again from those attributes.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from typing import Any

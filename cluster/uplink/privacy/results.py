@@ -6,8 +6,6 @@ input of the conditions whose results leave, and refuses conditions that would c
 waits in the outbox with the definitions that computed it, so it is checked against the rules in force when it leaves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 from zlib import crc32

@@ -5,8 +5,6 @@ depth of the payload, not as a copy (`copies.py`), and not in the raw payload, t
 client id or the result of a condition. A reading that a rule cannot decide stays on the site.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable, Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The section `privacy` of an edge's configuration. The docstrings have the form of `cluster/config/sections.py`."""
 
-from __future__ import annotations
-
 import math
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Draws a Grafana dashboard with matplotlib, keeping its layout and panel types."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

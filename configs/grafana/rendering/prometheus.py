@@ -1,7 +1,5 @@
 """A minimal client for the Prometheus HTTP API."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

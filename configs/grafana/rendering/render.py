@@ -3,8 +3,6 @@
 python -m configs.grafana.rendering.render --prometheus http://127.0.0.1:9090 --to DIRECTORY --board overview
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

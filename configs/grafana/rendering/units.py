@@ -1,7 +1,5 @@
 """Formats numbers according to Grafana's unit ids."""
 
-from __future__ import annotations
-
 import math
 
 _PREFIXES = ((1e9, "G"), (1e6, "M"), (1e3, "k"), (1.0, ""))

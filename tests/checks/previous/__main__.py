@@ -1,7 +1,5 @@
 """Exports the earlier release's tests to a temporary folder beside this source, and runs the public ones."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 It runs among the earlier release's tests, so it cannot import the current ones.
 """
 
-from __future__ import annotations
-
 import json
 import pkgutil
 from pathlib import Path

@@ -9,8 +9,6 @@ The test is selected if both hold:
 Those helpers may use internals, which they need to start a broker in the test's process or to crash it.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Subscriptions with `since` on a real broker: Parquet files, the reading process, sockets, users and restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

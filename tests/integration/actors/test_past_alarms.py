@@ -1,7 +1,5 @@
 """Silence alarms and the console's trials on the stored past of a real broker."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -4,8 +4,6 @@ The clients are blocking sockets in a thread, which leave no garbage of their ow
 process that tunes the collector.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

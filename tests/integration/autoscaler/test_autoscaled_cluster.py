@@ -1,7 +1,5 @@
 """An in-process cluster over loopback sockets scales out and in with the load, and loses no messages."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

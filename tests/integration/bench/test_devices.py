@@ -1,7 +1,5 @@
 """The fixed scenarios of `bench.devices` notice lost, duplicated and altered messages."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The benchmark of a divided condition runs at a small size."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Timeouts during the cleanup of a cancelled task, which `asyncio.timeout` gets wrong before Python 3.11.3."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

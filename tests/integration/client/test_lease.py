@@ -1,7 +1,5 @@
 """The lease under which a source follows its interest, and the blocking source."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """Client login: choice of name and secret, which servers receive them, and handling of rejections."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Calls work or fail promptly in the wrong loop, in threads and greenlets, and while the broker is away."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import logging

@@ -1,7 +1,5 @@
 """The admin client: abandoned requests, and a coordinator that has moved."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

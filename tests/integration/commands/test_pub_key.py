@@ -1,7 +1,5 @@
 """`kittiwake pub --key` against a cluster over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """`kittiwake sub --durable` against a real broker."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """A command for one cluster never acts on another, whatever the working directory is or has been copied."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

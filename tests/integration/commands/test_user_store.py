@@ -1,7 +1,5 @@
 """`kittiwake user` with a store: edits from several machines, editing by hand, and local files."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """The helpers that `test_user_store.py` shares with other test modules."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from actors.storage.stored_users import users_reader

@@ -1,7 +1,5 @@
 """Edits of the conditions in a configuration file, which a reload or a restart applies."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

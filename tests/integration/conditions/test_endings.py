@@ -1,7 +1,5 @@
 """The active alarms of a condition end with a result when the condition changes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

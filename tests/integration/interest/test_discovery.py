@@ -1,7 +1,5 @@
 """Listing and selecting sources with real clients, against a whole cluster in this process."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import contextlib

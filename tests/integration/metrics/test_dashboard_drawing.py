@@ -3,8 +3,6 @@
 A small HTTP server fakes Prometheus. live/test_prometheus.py uses a real one.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import math

@@ -1,7 +1,5 @@
 """Tests of the Prometheus rules in configs/rules. promtool simulates a firing and a quiet case for each alert."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

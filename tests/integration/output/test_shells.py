@@ -1,7 +1,5 @@
 """Tests of exit point actors that write matched output, over sockets: `stored` acks, takeover and final sealing."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """The data source's `filter` option selects the same publications as a live subscription to a real broker."""
 
-from __future__ import annotations
-
 import asyncio
 
 from cluster import connect

@@ -1,7 +1,5 @@
 """The command line of a simulation that runs by seed."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

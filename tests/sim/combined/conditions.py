@@ -4,8 +4,6 @@ A lifetime keeps the twin undivided. Each key has one publisher, so both see its
 advances by an hour with each reading, so the few simulated minutes of a run fire no timer of a rule with `at`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 

@@ -1,7 +1,5 @@
 """MQTT clients that follow the standard, in version 3.1.1 or 5, and connect again when a connection ends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

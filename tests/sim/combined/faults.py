@@ -5,8 +5,6 @@ A fault is a function or coroutine function, listed under the name of its featur
 still, the clients carry on, and then it crashes. That exposes what takes effect before it is stored, or the reverse.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import permutations
 from math import inf

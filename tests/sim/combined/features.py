@@ -29,8 +29,6 @@ ending.
 To add a fault, give it a chance here, and list its function under that name in `Faults` or in a workload's `faults`.
 """
 
-from __future__ import annotations
-
 import random
 
 import click

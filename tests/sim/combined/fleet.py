@@ -8,8 +8,6 @@
   cut, it is also published if the device dies and returns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter

@@ -7,8 +7,6 @@ overlap    no two members handle one key at the same time
 duplicate  every repeat is flagged as redelivered
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from itertools import count

@@ -11,8 +11,6 @@ Safety, checked at each delivery:
 Liveness, after the faults: every accepted reading reaches each durable subscription that could get it all along.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Generates the publishers' messages. Each embeds its number in the payload, such as `m17m` for 17."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass

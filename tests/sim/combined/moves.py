@@ -4,8 +4,6 @@ A step is the first message, write or passed socket of its kind from a connectio
 faults also reach the steps that the protocol gains later.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import permutations
 

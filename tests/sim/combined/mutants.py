@@ -1,7 +1,5 @@
 """Faults in the product that the simulation must find. `test_combined.py` lists features that expose each quickly."""
 
-from __future__ import annotations
-
 import re
 from contextlib import contextmanager
 from pkgutil import resolve_name

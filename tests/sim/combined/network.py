@@ -1,7 +1,5 @@
 """The cluster's state machines behind simulated sockets, on an event loop whose clock jumps to the next timer."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import defaultdict, deque

@@ -1,7 +1,5 @@
 """The fleet with a divided condition. The fleet's checks apply, and the condition counts each reading once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

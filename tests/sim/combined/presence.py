@@ -10,8 +10,6 @@ meanwhile. A login then waits in the kernel's queue, and an impatient device aba
   the persistent session. Another device on a dead one's will topic does not cancel that will.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER

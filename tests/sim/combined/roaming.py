@@ -6,8 +6,6 @@
   outage, a login may have stopped waiting for the older connection, and the rows of the two then have no order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import defaultdict

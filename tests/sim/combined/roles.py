@@ -1,7 +1,5 @@
 """The roles of a run, an independent model of what each allows, and the history of changes to them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from math import inf
 

@@ -1,7 +1,5 @@
 """One run: the seed's workloads start in one cluster, its faults occur, and then everything owed must arrive."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

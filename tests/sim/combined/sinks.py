@@ -7,8 +7,6 @@ order      no generation writes after a newer one
 liveness   every reading is written, and only the newest generation remains
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

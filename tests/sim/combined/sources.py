@@ -5,8 +5,6 @@ At rest, a source is wanted exactly if a reading of it matches a subscription. T
 grid of readings, and shares no code with the overlap test.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from itertools import count, product

@@ -4,8 +4,6 @@ A client does not always learn whether its session or subscription has ended. It
 may be gone, but if it still delivers, it must have no hole.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter

@@ -1,7 +1,5 @@
 """The main workload: SDK and MQTT publishers and subscribers, whose sessions and roles change. See `ledger.py`."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs the scenario `edge`: `python -m tests.sim.edge --seeds 200`, or `--mutants` to measure their detection."""
 
-from __future__ import annotations
-
 import sys
 
 import click

@@ -1,7 +1,5 @@
 """Minimal clients for simulated brokers, which share no code with the uplink."""
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.wire import columns, frames

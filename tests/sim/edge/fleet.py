@@ -1,7 +1,5 @@
 """Several simulated gateways that feed the conditions of one cluster."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

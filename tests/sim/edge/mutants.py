@@ -1,7 +1,5 @@
 """Deliberate bugs of an uplink. Each is a context manager, listed with the failure that it must cause."""
 
-from __future__ import annotations
-
 import contextlib
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Simulated clusters, the lines to them, and a process that runs an uplink. Everything shares one clock."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections import deque

@@ -4,8 +4,6 @@ Trucks move between the gateways, which are cut off, killed, and have failing di
 crashes and scales, and a subscriber that wants some of the readings comes and goes.
 """
 
-from __future__ import annotations
-
 import random
 from math import isclose
 

@@ -5,8 +5,6 @@ each sensor's order, and with their true times. Other subscribers come and go, a
 on the line is checked against the rules in force, by a plain model of them.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """What each client is owed. The swarm's ledger checks it, apart from the exceptions that the manual lists."""
 
-from __future__ import annotations
-
 from math import inf
 
 from tests.sim.client import require

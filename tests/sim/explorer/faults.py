@@ -1,7 +1,5 @@
 """Carries out a schedule's held lane and its faults (`schedule.Fault`), and notifies the clients that they affect."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from itertools import permutations

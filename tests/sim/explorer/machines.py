@@ -1,7 +1,5 @@
 """Places the slices on machines, as Ray would, so that one can be drained."""
 
-from __future__ import annotations
-
 import asyncio
 
 from cluster import messages as m

@@ -1,7 +1,5 @@
 """The explorer's MQTT 5 clients, which reconnect to any connection point."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import deque

@@ -1,7 +1,5 @@
 """Faults in the product that the explorer must find. `promises.py` and `test_explorer.py` list where."""
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import nullcontext
 from unittest.mock import patch

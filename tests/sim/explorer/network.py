@@ -1,7 +1,5 @@
 """The swarm's network, with sockets that fill and a power supply that fails."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 from functools import partial

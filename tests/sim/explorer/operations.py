@@ -1,7 +1,5 @@
 """What the cluster does. An operation that is refused or aborted is repeated until it has had its effect."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter

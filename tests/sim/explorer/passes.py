@@ -17,8 +17,6 @@ retransmission outside the pass `held`. `tests.sim.exhaustive` enumerates that o
 and three messages.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 

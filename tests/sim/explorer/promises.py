@@ -3,8 +3,6 @@
 `uv run python -m tests.sim.explorer.promises` runs these schedules, with their mutants and without.
 """
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The choices of one run, and the names of the processes, lanes and disks in them."""
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import dataclass
 

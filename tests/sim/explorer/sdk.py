@@ -1,7 +1,5 @@
 """The explorer's programs, which use the real SDK."""
 
-from __future__ import annotations
-
 import asyncio
 from math import inf
 

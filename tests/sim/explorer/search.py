@@ -1,7 +1,5 @@
 """Runs schedules. A run forks at each choice, so that all schedules share the work before they differ."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -1,7 +1,5 @@
 """The clients that the cluster runs itself: a condition and a sink."""
 
-from __future__ import annotations
-
 from cluster.connection_point.migration.divisions import buckets_of
 from tests.sim.client import require
 from tests.sim.combined.sinks import ResizedSink

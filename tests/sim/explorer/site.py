@@ -9,8 +9,6 @@ prepare   The clients start, and reach their states while the first messages are
 then      The operation ends. Slow and absent clients resume, and everything owed must arrive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -3,8 +3,6 @@
 A client is connected to the connection point that the operations remove or relieve, unless it names another.
 """
 
-from __future__ import annotations
-
 from functools import partial as kind
 
 from tests.sim.explorer import mqtt, sdk, services, wills

@@ -4,8 +4,6 @@ A step is the first message or write of its type from a layer that the steady tr
 reach the steps that a protocol gains later.
 """
 
-from __future__ import annotations
-
 from cluster import messages as m
 from cluster.connection_point.channel import PeerChannel
 from cluster.messages import CONNECTION_POINT, Peer

@@ -4,8 +4,6 @@ A will is owed exactly once if its device is gone, whatever has happened to the 
 connected, if the device returns at once, and after a DISCONNECT. Only a crash or a closed socket can lose that packet.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from cluster.mqtt import packets

@@ -6,8 +6,6 @@ the matching readings of all three cities, in order and with their origin. At th
 may remain subscribed.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from itertools import count, permutations

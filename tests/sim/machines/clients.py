@@ -1,7 +1,5 @@
 """The clients of a run, which know only the load balancer. Each publication has a topic and a number `n`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

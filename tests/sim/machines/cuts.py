@@ -12,8 +12,6 @@ safety checks of `scenario.py`:
     return   after the repair, the cluster is whole and healthy again
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import combinations, permutations, product
 from typing import NamedTuple

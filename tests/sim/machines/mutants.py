@@ -4,8 +4,6 @@ The first two remove a check from the model of the store, and show that the prot
 of the real store show that PostgreSQL makes these checks.
 """
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """The simulated processes: each runs a real state machine, and executes its instructions as the shell would."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

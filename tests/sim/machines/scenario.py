@@ -7,8 +7,6 @@ calm      the loss of only the store replaces nothing, and does not stop publica
 return    when a machine has come back, no former process is left, and the layers are spread again
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -4,8 +4,6 @@ Ray's head and the store are elsewhere. Ray never declares a node dead, and a de
 Clients reach every running machine, also one that is cut off from the cluster. `Network` has the partial faults.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """A model of the external store, which survives the loss of every machine."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from cluster.coordinator.lease import Lease

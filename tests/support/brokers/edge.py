@@ -1,7 +1,5 @@
 """A real broker on the test's own event loop: sockets, files, MQTT and users, without Ray."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

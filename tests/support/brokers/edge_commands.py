@@ -1,7 +1,5 @@
 """Runs `kittiwake edge` and the commands that query it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Runs an edge broker with an uplink."""
 
-from __future__ import annotations
-
 from actors.uplink.connection import Dialer
 from actors.uplink.gateway import running_gateway
 from cluster.uplink.reading import NoPrivacyRules

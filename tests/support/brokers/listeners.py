@@ -1,7 +1,5 @@
 """Serves a cluster with MQTT and TLS listeners."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -4,8 +4,6 @@
 closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Runs a cluster's shells on one event loop, with real sockets and without Ray."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

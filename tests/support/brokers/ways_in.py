@@ -1,7 +1,5 @@
 """Sends one random stream of readings to a broker by every way in, which the attribute `way` names."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Runs the programs of the guide "Use the SDK in an application" as real processes."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

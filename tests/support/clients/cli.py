@@ -1,7 +1,5 @@
 """Fixtures that run the `kittiwake` command in the test's process."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -3,8 +3,6 @@
 It supports fault injection, and evaluates filters directly instead of using an index.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter, deque

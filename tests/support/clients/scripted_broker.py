@@ -5,8 +5,6 @@ other frames themselves. Nothing sleeps: `until` rechecks a condition after each
 data is split into chunks of random size.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

@@ -1,7 +1,5 @@
 """Serves the scripted connection point on a loopback port."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """Imitates a fleet whose reconnects cause barriers: view changes that only flush the messages in flight."""
 
-from __future__ import annotations
-
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State
 from cluster.messages import CONNECTION_POINT, ClientsMoved, Received, Report, Tick

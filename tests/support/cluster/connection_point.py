@@ -1,7 +1,5 @@
 """Test harness for one connection point's state machine, with simulated clients and no other layers."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test harness for the coordinator's state machine, with simulated roles."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

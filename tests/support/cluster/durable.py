@@ -1,7 +1,5 @@
 """Connects, disconnects and crashes durable sessions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster.client import Client, Subscription

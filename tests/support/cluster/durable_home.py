@@ -1,7 +1,5 @@
 """Builds queue chunks, and drives the durable sessions of one connection point."""
 
-from __future__ import annotations
-
 import struct
 
 import msgpack

@@ -1,7 +1,5 @@
 """Test harness for one exit point's state machine."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

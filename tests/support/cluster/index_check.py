@@ -1,7 +1,5 @@
 """Verifies the index's invariants by reading its memory in plain Python, independently of the compiled code."""
 
-from __future__ import annotations
-
 import mmap
 import struct
 from typing import Protocol

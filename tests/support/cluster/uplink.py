@@ -1,7 +1,5 @@
 """A simulated edge, its uplink and its upstream."""
 
-from __future__ import annotations
-
 import random
 
 from cluster.uplink.destination import PublishingDestination

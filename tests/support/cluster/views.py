@@ -1,7 +1,5 @@
 """Build cluster views from slot numbers, for state machine tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from cluster.messages import (

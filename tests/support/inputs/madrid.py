@@ -1,7 +1,5 @@
 """Writes files in the format of Madrid's air-quality data."""
 
-from __future__ import annotations
-
 import gzip
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Sample publications, and the times at which their readings were taken."""
 
-from __future__ import annotations
-
 import math
 import struct
 

@@ -1,7 +1,5 @@
 """Runs the SQL of the pipeline's dashboard."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -3,8 +3,6 @@
 Only selectors, their enclosing functions and `by (...)` are parsed; promtool and Prometheus check the syntax.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Set
 from dataclasses import dataclass

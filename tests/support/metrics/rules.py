@@ -1,7 +1,5 @@
 """Loads the shipped Prometheus rules."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A minimal MQTT client for tests, which sends raw packets and waits for replies."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """Drives many scripted MQTT devices against the state machines."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from cluster.config import ClientLimits, Config, Flow, MqttSettings

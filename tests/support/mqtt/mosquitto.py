@@ -1,7 +1,5 @@
 """Starts Mosquitto on a free loopback port."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A scripted MQTT client for the simulated cluster."""
 
-from __future__ import annotations
-
 from cluster.messages import ClientClosed
 from cluster.mqtt import packets
 from cluster.mqtt.packets import PublishPacket, TopicRequest

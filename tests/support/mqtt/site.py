@@ -1,7 +1,5 @@
 """A simulated cluster with scripted devices of any MQTT version, which also records the operator's log."""
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.messages import Log, OperatorRequest

@@ -1,7 +1,5 @@
 """Common steps of MQTT tests: connecting, publishing and acknowledging."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """A simulated cluster and standard-compliant MQTT clients, for scripted tests."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import deque

@@ -1,7 +1,5 @@
 """Writes a small output, and runs commands on it."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ A power cut keeps each file's synced bytes and a random, possibly torn part of l
 as of the last directory sync, plus a random prefix of later changes. A process crash loses nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import random

@@ -1,7 +1,5 @@
 """Compares the pipeline's tables with a computation from the log in plain Python, which shares no Spark code."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

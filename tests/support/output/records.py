@@ -1,7 +1,5 @@
 """Builds random log records, and the rows that they should produce."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Callable, Iterable, Iterator

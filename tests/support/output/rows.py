@@ -1,7 +1,5 @@
 """Builds rows and logs of matched output for the Spark tests."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from pathlib import Path

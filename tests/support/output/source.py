@@ -1,7 +1,5 @@
 """Reads the matched output through the Spark source, without a JVM."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -6,8 +6,6 @@ It resumes after the last publication in the log. It prints `a N` once publicati
 synced to disk.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

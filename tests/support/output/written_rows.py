@@ -1,7 +1,5 @@
 """Writes matched-output test data directly, without an exit point."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster.output.disk import Disk

@@ -12,8 +12,6 @@ Times are seconds after MIDNIGHT_S. A test module lists its rows and calls `chec
         check(case, mode)
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Seeded filters with expressions, each with a DuckDB query that is written without the project's parser."""
 
-from __future__ import annotations
-
 import random
 
 from cluster.errors import FilterError

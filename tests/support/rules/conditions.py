@@ -1,7 +1,5 @@
 """Shared helpers for tests of conditions."""
 
-from __future__ import annotations
-
 import asyncio
 
 COUNT = "x is number then show count() as n per station"

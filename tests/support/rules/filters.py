@@ -1,7 +1,5 @@
 """Generates random filters, values and attributes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

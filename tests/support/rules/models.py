@@ -1,7 +1,5 @@
 """Plays random readings through a rule, for comparison with plain models."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable

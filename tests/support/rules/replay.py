@@ -1,7 +1,5 @@
 """Helpers that replay readings through a fold (a rule's state machine) and summarise the rule's results."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Generate certificate authorities and certificates for TLS tests in the test's own directory."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import ssl

@@ -1,7 +1,5 @@
 """A fake cluster that accepts user updates, for tests of the commands and of `kittiwake up`."""
 
-from __future__ import annotations
-
 from cluster.admin import Admin, Question
 from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, Answer, OperatorRequest, Peer, SessionOpened, Status, Users, UsersInForce

@@ -1,7 +1,5 @@
 """Creates signing keys and tokens."""
 
-from __future__ import annotations
-
 import base64
 import json
 from functools import cache

@@ -1,7 +1,5 @@
 """An NGSI server on the test's event loop, a client for it, and an endpoint that records notifications."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """The access point during a view change: updating old and new owners, separating epochs, and aborts."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The access point: batch stamping, subscription routing and message ordering."""
 
-from __future__ import annotations
-
 import random
 import struct
 

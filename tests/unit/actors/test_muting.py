@@ -1,7 +1,5 @@
 """Only a condition can announce a change of severity, after which a sink owes the real end even during a mute."""
 
-from __future__ import annotations
-
 import time
 from unittest.mock import AsyncMock, Mock
 

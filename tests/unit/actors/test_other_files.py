@@ -1,7 +1,5 @@
 """Cleanups and the demo keep the files that they did not write."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """A slice's process, without Ray: it imports what its layer needs and can take a role before warm-up ends."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """Area files as map tools save them, for `within` and `in_zone`."""
 
-from __future__ import annotations
-
 import json
 import logging
 import math

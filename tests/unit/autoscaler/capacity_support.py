@@ -1,7 +1,5 @@
 """The helpers that `test_capacity.py` shares with other test modules."""
 
-from __future__ import annotations
-
 from autoscaler.inputs.signals import LAYERS, Signals, SliceSignals
 from autoscaler.model.costs import NAMES, Coefficients, Load, terms, wakes
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER

@@ -1,7 +1,5 @@
 """The autoscaler with a coordinator and simulated roles: targets, outcomes, operator requests and files."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterable, Iterator

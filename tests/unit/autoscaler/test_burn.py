@@ -1,7 +1,5 @@
 """Burn rates over two windows, and histograms."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The capacity model: fitting to slice reports, and comparison with the results of the E-SilboPS paper."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -1,7 +1,5 @@
 """`kittiwake autoscaler plan` turns a given load into slice counts, with reasons."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The autoscaler's controller: its three sets, failures, operator commands and `explain` output."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """Five-field cron expressions: which days they match, and errors for invalid ones."""
 
-from __future__ import annotations
-
 import datetime
 import random
 from zoneinfo import ZoneInfo

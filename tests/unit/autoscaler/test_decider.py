@@ -1,7 +1,5 @@
 """The decider's evaluation stages in order, and the conditions that block a scaling decision."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

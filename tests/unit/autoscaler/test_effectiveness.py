@@ -1,7 +1,5 @@
 """Ineffective scale-ups are detected and blocked with increasing backoff, until the evidence is out of date."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

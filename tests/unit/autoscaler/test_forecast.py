@@ -1,7 +1,5 @@
 """Publication rate forecasts and scheduled minimum sizes."""
 
-from __future__ import annotations
-
 import datetime
 import math
 import random

@@ -1,7 +1,5 @@
 """The matcher grid: copies for throughput, partitions for memory and changes, and limits that count processes."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Each autoscaler guard, enabled and disabled. A missing value never blocks the autoscaler."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Turning slice reports into per-interval signals, despite restarts and late or missing reports."""
 
-from __future__ import annotations
-
 import dataclasses
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Excluded periods: weekdays, ranges that span midnight, and time zones."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from zoneinfo import ZoneInfo
 

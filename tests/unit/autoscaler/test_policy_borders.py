@@ -1,7 +1,5 @@
 """Boundary values of scaling policies: the last valid value is accepted, and the next one is rejected."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

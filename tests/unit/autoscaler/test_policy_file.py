@@ -1,7 +1,5 @@
 """Loading scaling policies from YAML: errors name the file, line, key and allowed values."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

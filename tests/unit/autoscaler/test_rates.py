@@ -1,7 +1,5 @@
 """Stabilisation windows, scaling delays and rate limits, as in Ray Serve and the HorizontalPodAutoscaler."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Signal recordings: round trips, errors for corrupt files, and limits on the directory's size."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

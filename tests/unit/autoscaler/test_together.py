@@ -1,7 +1,5 @@
 """Layers whose sizes depend on each other are scaled in one decision and one transition."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

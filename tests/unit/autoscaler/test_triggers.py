@@ -1,7 +1,5 @@
 """What each trigger proposes, and what it does when signals are missing."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The shared-rules benchmark runs at a small size, and sharing does not change the notification count."""
 
-from __future__ import annotations
-
 import json
 
 from bench import conditions

@@ -1,7 +1,5 @@
 """The folds benchmark runs at a small size, and every rule emits notifications."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

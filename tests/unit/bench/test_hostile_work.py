@@ -1,7 +1,5 @@
 """The in-process hostile-client benchmark runs, and clients that exceed their credit are disconnected."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench import hostile_work

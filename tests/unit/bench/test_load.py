@@ -1,7 +1,5 @@
 """Result calculations of the overload and slow-subscriber benchmarks, tested without a cluster."""
 
-from __future__ import annotations
-
 import argparse
 import math
 from array import array

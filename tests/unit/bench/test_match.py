@@ -1,7 +1,5 @@
 """The matching benchmark runs at a small size, its engines agree, and its workloads fit their descriptions."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

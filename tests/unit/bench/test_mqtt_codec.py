@@ -1,7 +1,5 @@
 """The MQTT codec benchmark runs at a small size, and both codecs decode the same packets."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

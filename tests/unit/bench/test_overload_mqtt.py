@@ -1,7 +1,5 @@
 """The ledger and the verdicts of the MQTT overload benchmark, tested without a broker."""
 
-from __future__ import annotations
-
 import json
 from array import array
 

@@ -1,7 +1,5 @@
 """The recovery benchmark's counts, results and choice of process to kill, tested without a cluster."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

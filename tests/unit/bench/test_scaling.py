@@ -1,7 +1,5 @@
 """The scaling benchmark's results, oracle and command line, tested without a cluster."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

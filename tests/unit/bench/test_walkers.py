@@ -1,7 +1,5 @@
 """The moving-subscribers benchmark runs at a small size on an in-process cluster."""
 
-from __future__ import annotations
-
 from bench import walkers
 from cluster.testing import LocalCluster
 from tests.support.conversation import simulated

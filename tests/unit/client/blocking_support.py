@@ -1,7 +1,5 @@
 """Runs the blocking client against a `LocalCluster` in simulated time, without a thread."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

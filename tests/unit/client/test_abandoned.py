@@ -1,7 +1,5 @@
 """A client without references closes itself, and an unread stream blocks publishers only once."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 

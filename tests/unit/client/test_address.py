@@ -1,7 +1,5 @@
 """How a client reaches the addresses that the broker advertises."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Validation of publication attributes, and parsing of broker addresses."""
 
-from __future__ import annotations
-
 import enum
 import random
 import types

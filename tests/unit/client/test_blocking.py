@@ -1,7 +1,5 @@
 """The blocking client and the default connector, tested against a connection point over TCP."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import inspect

@@ -1,7 +1,5 @@
 """The asyncio client, tested against a scripted in-memory connection point."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

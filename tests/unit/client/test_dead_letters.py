@@ -1,7 +1,5 @@
 """Delayed refusals, rejections, and dead letters that an operator resends."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

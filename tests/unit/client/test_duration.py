@@ -1,7 +1,5 @@
 """Parsing of human-readable durations."""
 
-from __future__ import annotations
-
 import math
 from datetime import timedelta
 

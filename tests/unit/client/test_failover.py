@@ -1,7 +1,5 @@
 """A client returns promptly after the loss of a machine."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

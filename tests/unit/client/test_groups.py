@@ -1,7 +1,5 @@
 """Worker groups against a `LocalCluster`, in simulated time. The swarm simulator combines them with faults."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import make_dataclass

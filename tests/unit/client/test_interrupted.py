@@ -1,7 +1,5 @@
 """An exception that ends a stream's `with` block keeps a durable subscription and its queue."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """The application's classes are published and decoded, and a notification that does not fit is reported once."""
 
-from __future__ import annotations
-
 import copy
 import enum
 import pickle

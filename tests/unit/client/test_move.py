@@ -1,7 +1,5 @@
 """Clients migrate off a departing connection point without lost, duplicated or reordered messages."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

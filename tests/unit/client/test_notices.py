@@ -1,7 +1,5 @@
 """The client logs lost and restored connections and sessions when no caller is waiting on it."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

@@ -1,7 +1,5 @@
 """The client's protocol state machine, driven by events without an event loop or socket."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections import deque

@@ -1,7 +1,5 @@
 """A client stays logged in: it renews its token, retries after a rejection, and logs failures."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

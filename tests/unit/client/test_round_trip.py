@@ -4,7 +4,7 @@ import random
 from dataclasses import field, make_dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from typing import Annotated, Any, NewType
+from typing import Annotated, Any, NewType, TypeAliasType
 from uuid import UUID
 
 import msgspec
@@ -14,7 +14,6 @@ import polars as pl
 import pyarrow as pa
 import pydantic
 import pytest
-from typing_extensions import TypeAliasType
 
 from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.client.core.models import decoder_of

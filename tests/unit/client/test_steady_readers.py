@@ -1,7 +1,5 @@
 """A reader that makes steady progress is taken neither for stalled nor for unread, and one that stops still is."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """`stop` ends the loops after the current notification, and a backlog does not freeze the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -1,7 +1,5 @@
 """A table is published like its rows, with gaps as null, and an error says which rows were published."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

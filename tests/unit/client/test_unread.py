@@ -1,7 +1,5 @@
 """An unread stream is reported, and blocks neither other streams nor publishers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import struct

@@ -1,7 +1,5 @@
 """A Python value means the same in a publication, a filter, a context and a source."""
 
-from __future__ import annotations
-
 import enum
 import time
 from datetime import UTC, datetime, timedelta

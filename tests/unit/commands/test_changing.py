@@ -1,7 +1,5 @@
 """Every command is known either to change a cluster, and so to name it, or not to."""
 
-from __future__ import annotations
-
 import click
 
 from actors.cli import main

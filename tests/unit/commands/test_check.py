@@ -1,7 +1,5 @@
 """`kittiwake check --against`: match counts, and the explanation when nothing matches."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Cluster selection by commands: the one specified, else the only one running, else the default among several."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Output and exit codes of the command line."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Progress and error messages while a command connects."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """`--context` and `--context-from`. `tests/docs/test_rules.py` tests both with `kittiwake sub` on a cluster."""
 
-from __future__ import annotations
-
 import io
 import shlex
 

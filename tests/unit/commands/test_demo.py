@@ -1,7 +1,5 @@
 """The demo's verification, on a broker with injected faults: wrong deliveries fail and correct ones pass."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Signals interrupt blocking calls in the main thread, and other signal handlers are notified afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

@@ -1,7 +1,5 @@
 """`kittiwake pub` with publications given as arguments or typed at a terminal."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

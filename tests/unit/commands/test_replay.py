@@ -1,7 +1,5 @@
 """`kittiwake replay`: file parsing, pacing and output."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`kittiwake stop` with real processes: cluster selection, waiting for shutdown, and output."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`kittiwake sub` writes to a pipe that a slow program reads."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """`kittiwake tls`: only clients that trust ca.pem accept the server, and only under its listed names."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import ssl

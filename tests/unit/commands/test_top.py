@@ -1,7 +1,5 @@
 """`kittiwake top`: layout at any size, values derived from two status documents, and terminal cleanup."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

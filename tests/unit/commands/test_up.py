@@ -1,7 +1,5 @@
 """`kittiwake up`: output for scripts and for people, and the options that set where a cluster runs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

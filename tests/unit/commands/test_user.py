@@ -1,7 +1,5 @@
 """`kittiwake user`: the initial users file, edits to it, and where the edits take effect."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -1,7 +1,5 @@
 """`kittiwake user import` and `kittiwake user set`."""
 
-from __future__ import annotations
-
 import csv
 
 import pytest

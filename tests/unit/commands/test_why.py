@@ -1,7 +1,5 @@
 """`kittiwake why`: input, requests, output and exit codes, plus the manual's examples."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

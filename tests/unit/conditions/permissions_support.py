@@ -1,7 +1,5 @@
 """The helpers that `test_permissions.py` shares with other test modules."""
 
-from __future__ import annotations
-
 ROLES = {
     "operator": {"publish": "all", "receive": "all", "define": "all"},
     "three": {"receive": "district == 3", "publish": "district == 3", "define": "own", "limits": {"conditions": 2}},

@@ -1,7 +1,5 @@
 """A result starts an alarm, ends it, or changes its severity."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.conditions.alarms import AlarmEffect, alarm_effect

@@ -1,7 +1,5 @@
 """Named conditions from the user's side: results, retention, chaining, rejections and configuration."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Conditions that are divided by key. `tests/sim/combined/` compares them with undivided ones under faults."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """An edit of a condition, or of its definer's login, keeps the alarms whose cause still holds."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

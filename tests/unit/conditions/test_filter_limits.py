@@ -1,7 +1,5 @@
 """Limits on filters and attribute names also apply to conditions."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.config import ClientLimits, Config, FilterSettings

@@ -1,7 +1,5 @@
 """A condition reveals no data that its creator or subscriber lacks permission to receive."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.errors import FilterError, RefusedError, RejectedError

@@ -1,7 +1,5 @@
 """A role receives only results derived from readings it may see, and is notified of withheld results."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Retiring a device deletes its state in private rules, shared rules and conditions, under permissions."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

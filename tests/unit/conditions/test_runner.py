@@ -1,7 +1,5 @@
 """The condition runner in isolation: credit, queue gaps, and rules that lose their state or end."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

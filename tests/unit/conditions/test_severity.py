@@ -1,7 +1,5 @@
 """Each severity's subscribers get starts and ends in pairs, and a sink's filter that gets none has a warning."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Shared rules keep one state, yet each subscriber sees what a private rule would give. Also covers the lease."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.config import Config, FoldingSettings, ValidSettings

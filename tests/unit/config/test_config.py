@@ -1,7 +1,5 @@
 """Configuration defaults, validation of every key, and error messages that name the key."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`kittiwake reload` when the command and the cluster are of different releases."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Small helpers that the tests in this folder share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

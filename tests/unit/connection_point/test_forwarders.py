@@ -1,7 +1,5 @@
 """A rule's timer learns of a forwarder's progress from another connection point."""
 
-from __future__ import annotations
-
 import time
 
 from cluster.config import config_from

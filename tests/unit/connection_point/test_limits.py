@@ -1,7 +1,5 @@
 """Per-role limits at one connection point: subscriptions, filter cost, valid publications and stalls."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Subscriptions with `since` together with conditions, MQTT sessions, permissions and limits."""
 
-from __future__ import annotations
-
 import ast
 import json
 

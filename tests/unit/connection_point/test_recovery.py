@@ -1,7 +1,5 @@
 """The connection point during recovery: retransmission order, deferred work and duplicate detection."""
 
-from __future__ import annotations
-
 import struct
 from itertools import permutations
 from typing import Any

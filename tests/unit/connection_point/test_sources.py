@@ -1,7 +1,5 @@
 """Sources and their interest, through the SDK and a LocalCluster."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

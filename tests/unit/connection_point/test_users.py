@@ -1,7 +1,5 @@
 """Logins with authentication enabled: pending logins, accepted logins, and the timing of rejections."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

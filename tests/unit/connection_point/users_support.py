@@ -1,7 +1,5 @@
 """The helpers that `test_users.py` shares with other test modules."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Clusters whose slices share processes, and their load."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from cluster.config import Config, ProcessSettings

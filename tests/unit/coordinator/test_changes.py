@@ -1,7 +1,5 @@
 """Complete view changes at the coordinator with simulated roles, including failures along the way."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The coordinator's lifecycle from startup to shutdown, failure detection, and ordering of logins by one name."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

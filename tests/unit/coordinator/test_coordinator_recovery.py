@@ -1,7 +1,5 @@
 """Recovery of dead slices by the coordinator: each phase, a second failure in each, and coordinator crashes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Matcher replicas at the coordinator: scaling the grid, failover without a new process, and repair."""
 
-from __future__ import annotations
-
 import itertools
 
 import msgspec

@@ -1,7 +1,5 @@
 """The partitions of a consumer spread over the connection points, near their keys, and then stay."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

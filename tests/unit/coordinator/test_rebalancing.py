@@ -1,7 +1,5 @@
 """The coordinator and the connection points' `Shedding` even out modelled clients, whose moves are instantaneous."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """The phases of a recovery, and retries of failed process starts."""
 
-from __future__ import annotations
-
 from cluster.coordinator.recovery import RETRY_MS, RETRY_MS_MAX, Recovery, RecoveryPhase
 from cluster.messages import (
     ACCESS_POINT,

@@ -1,7 +1,5 @@
 """Boundary values in admin requests: the minimum and maximum are accepted, and values beyond them are rejected."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The verdict, the log and the metrics name the limit while publishers are slowed."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

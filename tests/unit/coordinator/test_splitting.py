@@ -1,7 +1,5 @@
 """Slices that share a process: where they start, when they are split and merged, and how their loss is recovered."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

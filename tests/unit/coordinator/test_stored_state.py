@@ -1,7 +1,5 @@
 """The coordinator's persisted state survives a round trip unchanged."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Scaling targets: slot selection, rejected targets, and the intermediate views that lead to a target."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

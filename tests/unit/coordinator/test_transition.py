@@ -1,7 +1,5 @@
 """A view change at the coordinator: the messages sent in each phase, and the replies that complete the phase."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The coordinator distributes the users to the connection points and tracks which have applied them."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The verdict covers the time that messages wait inside the broker."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.config import Config, Layers, Timing

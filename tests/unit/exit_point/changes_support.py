@@ -1,7 +1,5 @@
 """The helpers that `test_changes.py` shares with other test modules."""
 
-from __future__ import annotations
-
 from cluster.config import Config
 from cluster.exit_point.machine import ExitPoint
 from cluster.messages import (

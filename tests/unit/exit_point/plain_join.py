@@ -1,7 +1,5 @@
 """Reference implementation of the exit point's join: a plain loop over publications, clients and matchers."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 

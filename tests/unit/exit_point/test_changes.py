@@ -1,7 +1,5 @@
 """Tests that the exit point preserves delivery order across the two epochs of a view change."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.config import Config, OutputSettings

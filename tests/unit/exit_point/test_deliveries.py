@@ -1,7 +1,5 @@
 """Tests that both join implementations produce the same messages, tokens and outcomes as `plain_join`."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests of the exit point: joining matcher results, ordering, deduplication and acknowledgements."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

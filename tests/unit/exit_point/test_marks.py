@@ -1,7 +1,5 @@
 """Tests of WrittenMarks: each publisher's last written sequence, and which resendable publications had no match."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

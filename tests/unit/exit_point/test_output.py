@@ -1,7 +1,5 @@
 """Tests that the exit point writes each match once, before delivery, and that `stored` acks wait for the disk."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

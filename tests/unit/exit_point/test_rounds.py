@@ -1,7 +1,5 @@
 """Tests that tracking a round of device readings as one unit changes no delivery and no acknowledgement."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 

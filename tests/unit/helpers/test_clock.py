@@ -1,7 +1,5 @@
 """Overriding the clock, temporarily or permanently."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.helpers.clock import LASTING_S, SteadyClock

@@ -1,7 +1,5 @@
 """The failure policy against scripted destinations."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.helpers.failure_policy import (

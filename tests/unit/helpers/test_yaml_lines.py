@@ -1,7 +1,5 @@
 """YAML settings are parsed the way a human reader would expect."""
 
-from __future__ import annotations
-
 from datetime import date
 from typing import Any
 

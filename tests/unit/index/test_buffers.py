@@ -1,7 +1,5 @@
 """Tests of the matching engine's reusable buffers: reuse, growth and release."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from cluster import parse

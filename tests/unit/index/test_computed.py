@@ -1,7 +1,5 @@
 """Subscriptions share their computed values."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench import computed

@@ -1,7 +1,5 @@
 """Tests that the index's compiled code is cached on disk, and recompiled when the cache is unusable."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Edge cases of the matching engine: invalid publications, ids, grouping, memory use and work per call."""
 
-from __future__ import annotations
-
 import random
 import struct
 

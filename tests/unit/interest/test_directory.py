@@ -1,7 +1,5 @@
 """A client's copy of the source directory equals the truth after each complete listing."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

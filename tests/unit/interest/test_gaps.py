@@ -1,7 +1,5 @@
 """Gaps are disjoint, contain no source, and leave out only what a source covers."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,7 +1,5 @@
 """The choice of sources: vacancies are filled at once, and everything else waits for the rotation."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.errors import FilterError

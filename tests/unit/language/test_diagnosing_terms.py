@@ -1,7 +1,5 @@
 """What `explain`, `fit` and `check --covers` report for filters with expressions."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.errors import FilterError

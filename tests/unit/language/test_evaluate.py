@@ -1,7 +1,5 @@
 """Tests of the reference filter evaluator: every operator on every value type, and Kleene's three-valued logic."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster import parse

@@ -1,7 +1,5 @@
 """Tests of filter explanations: the reason given for each predicate, and the text format."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

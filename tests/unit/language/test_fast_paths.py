@@ -1,7 +1,5 @@
 """The shortcuts for exact topics and for LIKE patterns without `_` give the results of the general code."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of checking whether a filter can match recently seen attributes, and of the hints when it cannot."""
 
-from __future__ import annotations
-
 import random
 from difflib import SequenceMatcher
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of distances, boxes and bounding boxes of circles, especially at the date line and the poles."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -1,7 +1,5 @@
 """Tests that a filter is accepted at each limit and rejected just above it, in text, Python and JSON syntax."""
 
-from __future__ import annotations
-
 from functools import reduce
 from operator import and_
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of a filter's disjunctive normal form: pushing down negation, merging and dropping atoms, and rejections."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Tests of string operators against a naive matcher, and with patterns that cause catastrophic backtracking."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from functools import cache

@@ -1,7 +1,5 @@
 """Polygons in files, rules, permissions and contexts, and their limits. The manual's examples cover the geometry."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """Tests that a quoted word is always a value, never an attribute, an operator or a type name."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the Python and JSON filter syntaxes produce the same Filter as the text syntax."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 import subprocess

@@ -1,7 +1,5 @@
 """Arithmetic, `lower`, `any` and `all`: one meaning in every form of a filter, and in rules."""
 
-from __future__ import annotations
-
 import random
 import re
 from functools import reduce

@@ -1,7 +1,5 @@
 """Tests of parsing and printing filter text: grammar, canonical form, and error positions and messages."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.errors import FilterError

@@ -1,7 +1,5 @@
 """Tests of the matcher in a view change: serving two epochs from one index, moving key groups, and cleaning up."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A matcher indexes the parts of a condition or group once, and reports only the parts that have a reading's bucket."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

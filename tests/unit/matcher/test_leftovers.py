@@ -1,7 +1,5 @@
 """Tests of Leftovers, the stale subscriptions that a matcher deletes by key group, prioritised groups first."""
 
-from __future__ import annotations
-
 from cluster.matcher.leftovers import Leftovers
 from cluster.view import key_group
 

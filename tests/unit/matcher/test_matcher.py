@@ -1,7 +1,5 @@
 """Tests of the matcher: hits per exit point, empty results, ordering of subscription changes, and rejections."""
 
-from __future__ import annotations
-
 import math
 import random
 import struct

@@ -1,7 +1,5 @@
 """Tests that a matcher's sample of recent attributes reaches a client that asks whether its filter can match."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 

@@ -1,7 +1,5 @@
 """Tests that GroupTransfer copies key groups between matchers exactly, in any message order and in bounded steps."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of sampling the busiest subscriptions, and of the aggregated metrics in the status and the CLI."""
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

@@ -4,8 +4,6 @@ Set GRAFANA_SCHEMAS to the folder `jsonschema` of github.com/grafana/grafana-fou
 Without it, test_dashboards.py still checks the Python model that is generated from the same schemas.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -2,8 +2,6 @@
 live/test_prometheus.py checks that every expression returns data from a running cluster.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 import types

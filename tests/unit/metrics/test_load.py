@@ -1,7 +1,5 @@
 """A slice's load, from its counters."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER, Report

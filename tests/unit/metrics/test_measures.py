@@ -1,7 +1,5 @@
 """Tests of the metrics: histograms, message ages, backlogs and the metric catalogue."""
 
-from __future__ import annotations
-
 import random
 import re
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """Counts the function calls of the state machines."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

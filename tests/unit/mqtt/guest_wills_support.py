@@ -1,7 +1,5 @@
 """The helpers that `test_guest_wills.py` shares with other test modules."""
 
-from __future__ import annotations
-
 import msgspec
 
 from cluster.messages import OperatorRequest

@@ -1,7 +1,5 @@
 """The helpers that `test_kept_sessions.py` shares with other test modules."""
 
-from __future__ import annotations
-
 from cluster.mqtt.packets import Properties, PubackPacket, PublishPacket
 from tests.support.mqtt.device import Device
 

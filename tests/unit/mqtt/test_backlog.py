@@ -1,7 +1,5 @@
 """Limits on what waits: packets before the login or without credit, logins, and a slow subscriber's messages."""
 
-from __future__ import annotations
-
 from cluster.config import ClientLimits, Flow
 from cluster.messages import ClientConnected
 from cluster.mqtt.encoding import encode

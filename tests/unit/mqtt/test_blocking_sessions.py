@@ -1,7 +1,5 @@
 """The operator can give persistent MQTT sessions the policy `block`."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from msgspec.structs import replace

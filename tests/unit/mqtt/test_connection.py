@@ -1,7 +1,5 @@
 """Tests of message exchange between MQTT clients and SDK clients on a complete cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

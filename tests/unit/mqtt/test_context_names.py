@@ -1,7 +1,5 @@
 """An MQTT client has no context, so its subscriptions cannot have `$names`."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.language.evaluate import evaluate

@@ -1,7 +1,5 @@
 """Bounds the work per MQTT message, counted in function calls and disk syncs, which a busy machine cannot disturb."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.mqtt.packets import PubackPacket, SubscribePacket, TopicRequest, UnsubscribePacket

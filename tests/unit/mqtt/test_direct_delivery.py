@@ -1,7 +1,5 @@
 """QoS 0 notifications that skip the queue, and QoS 1 packets from the fast encoder, in combination with the rest."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

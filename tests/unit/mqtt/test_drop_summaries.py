@@ -1,7 +1,5 @@
 """The log has a client's first drop, and then summaries in which no drop is missing."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

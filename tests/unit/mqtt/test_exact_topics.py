@@ -1,7 +1,5 @@
 """The shortcuts for a device's usual subscription give the same results as the general code."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

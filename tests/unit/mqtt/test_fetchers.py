@@ -1,7 +1,5 @@
 """A client that subscribes again gets its retained messages from a fetcher, which is then closed."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.connection_point.delivery.initial_delivery import InitialDelivery

@@ -1,7 +1,5 @@
 """Tests that the configured filter limits apply to MQTT clients."""
 
-from __future__ import annotations
-
 from cluster.config import Config, FilterSettings
 from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest

@@ -1,7 +1,5 @@
 """The deduplication state of an ended MQTT connection is deleted everywhere, but only when nothing can need it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -1,7 +1,5 @@
 """What a persistent device costs does not depend on the size of its fleet. Work is counted, not timed."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """Tests of wills of token or directory users, at a connection point where the user has never logged in."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

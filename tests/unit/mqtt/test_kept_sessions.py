@@ -1,7 +1,5 @@
 """Tests of persistent MQTT sessions, which a client can resume at any connection point."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64encode
 

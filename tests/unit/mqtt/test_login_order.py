@@ -1,7 +1,5 @@
 """The newest login wins, and no will follows it, while processes are suspended or away and clocks are wrong."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Shows exceptions of docs/reference/guarantees.md, most of them beside the nearest case that loses nothing."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from operator import itemgetter
 

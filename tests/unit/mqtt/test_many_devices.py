@@ -1,7 +1,5 @@
 """Tests with many devices: the fast codecs agree with the general ones, and periodic work reaches every connection."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """Many subscriptions beside many retained messages: all are served without a timer or further traffic."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from itertools import groupby

@@ -4,8 +4,6 @@ Home Assistant does that with paho's `MQTTMatcher`. Telegraf uses the router of 
 by level, without `$share/GROUP`. Node-RED itself runs in `tests/live/test_mqtt_node.py`.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Removing a connection point takes work in proportion to its persistent sessions, and duplicates nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.config import Durable

@@ -1,7 +1,5 @@
 """The operator's log has one line for each connection that the broker closes and each packet that it refuses."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.config import Durable

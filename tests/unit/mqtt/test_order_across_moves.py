@@ -1,7 +1,5 @@
 """A device's messages keep their order if its session moves while an earlier connection's are still on their way."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.messages import MATCHER

@@ -1,7 +1,5 @@
 """Tests that the fast paths for simple readings agree with the general paths, also in recoveries and view changes."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests of MQTT protocol violations and the reason code that each produces."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.mqtt.encoding import encode, encode_refusal

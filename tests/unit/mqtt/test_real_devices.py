@@ -1,7 +1,5 @@
 """Behaviour of real devices and bridges that Mosquitto accepts, on a simulated clock."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

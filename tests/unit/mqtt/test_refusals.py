@@ -1,7 +1,5 @@
 """Tests of the reason codes and messages that MQTT clients receive when they are refused or disconnected."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of wills and QoS 2 messages across a clean restart of the simulated cluster."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Tests that idle connections still time out on schedule although the periodic sweep skips them."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.config import Config

@@ -1,7 +1,5 @@
 """Tests that a round of device readings travels as one run, and that each device keeps its identity and its order."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests of rules after `then` in MQTT subscriptions, and of the MQTT messages that carry their results."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that each message reaches one authorised member of a shared subscription, across connection points."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

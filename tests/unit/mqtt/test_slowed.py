@@ -1,7 +1,5 @@
 """MQTT clients that reach the rate limit of their role, on a simulated clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.mqtt.encoding import encode

@@ -1,7 +1,5 @@
 """An automatic scale-in makes no subscriber miss a message. The simulated sockets cannot be passed, as with TLS."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of split messages on a simulated cluster. `tests/sim/combined` adds crashes and changing roles."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

@@ -1,7 +1,5 @@
 """The stamps of a device's rows ascend across the exit points' logs, although the first one's clock is an hour fast."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from cluster.config import OutputSettings

@@ -1,7 +1,5 @@
 """Tests of the ways to put a content filter in an MQTT subscription, and of the messages then delivered."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster import parse

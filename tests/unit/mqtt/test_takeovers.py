@@ -1,7 +1,5 @@
 """A device's new connection comes after its old one, under random schedules and at either connection point."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.messages import COORDINATOR_PEER, Publications, Received, Relay, Send, TakeoverBarrier

@@ -1,7 +1,5 @@
 """Tests of MQTT timers on a simulated clock: delayed wills, the maximum keep-alive and the `$SYS` metrics."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.config import MqttSettings

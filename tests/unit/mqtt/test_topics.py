@@ -1,7 +1,5 @@
 """Tests of MQTT topic filters: matching, translation to Kittiwake filters, and validation."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A persistent session completes the deliveries that began before their subscription was closed [3.10.4-3]."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

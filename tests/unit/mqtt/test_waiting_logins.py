@@ -1,7 +1,5 @@
 """An MQTT login that meets a crash, a departure or a stop gets no refusal, which would end many clients for good."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The wanted flag of MQTT devices, on a simulated clock."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The window of unacknowledged messages to a subscriber: its size, and the line in the log when it is the limit."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.config import Flow, MqttSettings

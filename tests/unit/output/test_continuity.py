@@ -1,7 +1,5 @@
 """A damaged, missing or outdated file is reported, and costs no sound row."""
 
-from __future__ import annotations
-
 import shutil
 import uuid
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of I/O errors and corruption in matched output: the error names the file, and written rows survive."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """A cluster that continues another one's output deletes only what that one would, until its lease ends."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 import socket

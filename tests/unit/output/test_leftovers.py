@@ -1,7 +1,5 @@
 """However a writer stops, plain Parquet readers count each row once afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import time

@@ -1,7 +1,5 @@
 """The files beside an exit point's segments do not grow with the age of its log."""
 
-from __future__ import annotations
-
 import random
 
 from cluster.output import slot_log

@@ -1,7 +1,5 @@
 """Tests of matched output: rows, segments, the reader, client names, and the commands that inspect a log."""
 
-from __future__ import annotations
-
 import json
 import random
 import sys

@@ -1,7 +1,5 @@
 """An implausible retention leaves time to correct it."""
 
-from __future__ import annotations
-
 import pytest
 
 from actors.storage.output_writer import tidy_settings

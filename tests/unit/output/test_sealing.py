@@ -1,7 +1,5 @@
 """Tests that sealing a segment is exact and regularly yields the interpreter, which it shares with the exit point."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests of matched output whose rows are far larger in memory than on disk, where repeated text is stored once."""
 
-from __future__ import annotations
-
 import logging
 import random
 import threading

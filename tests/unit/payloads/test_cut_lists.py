@@ -1,7 +1,5 @@
 """A list that is cut at a limit leaves `any` and `all` decidable for the other lists of its reading."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,7 +1,5 @@
 """Tests of converting real device payloads to filterable attributes, and attributes back to MQTT messages."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,7 +1,5 @@
 """The single definition of the time at which a reading was taken."""
 
-from __future__ import annotations
-
 import pytest
 
 from actors.sinks.messages import time_of

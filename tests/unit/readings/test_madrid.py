@@ -1,7 +1,5 @@
 """Tests of reading Madrid's data files: valid values appear once in time order, and others are reported by location."""
 
-from __future__ import annotations
-
 import csv
 import io
 from datetime import date

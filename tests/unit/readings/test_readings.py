@@ -1,7 +1,5 @@
 """Tests of the CSV and JSON Lines readers, the reading generator, and format selection."""
 
-from __future__ import annotations
-
 import gzip
 import itertools
 from pathlib import Path

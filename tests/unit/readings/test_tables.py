@@ -1,7 +1,5 @@
 """Tests of parsing tables saved by spreadsheets, data loggers and people, and of the errors for invalid tables."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import threading

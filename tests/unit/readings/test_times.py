@@ -1,7 +1,5 @@
 """Tests of parsing timestamps in various formats, and of sorting readings by time."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

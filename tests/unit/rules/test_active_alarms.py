@@ -1,7 +1,5 @@
 """An alarm keeps its state through wills, long absences and short dips."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.rules.rows import RuleLimits

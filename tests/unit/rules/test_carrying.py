@@ -1,7 +1,5 @@
 """The state of an alarm after an edit of its rule."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Cases of long windows, growing state and the functions over earlier readings, as plain, durable and shared rules."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -3,8 +3,6 @@
 The state is saved and restored after every reading. `tests/docs/test_rules.py` runs the examples on a cluster.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

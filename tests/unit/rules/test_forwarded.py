@@ -1,7 +1,5 @@
 """Rules without `at` on the readings that a gateway or link delivers late."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

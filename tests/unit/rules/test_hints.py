@@ -1,7 +1,5 @@
 """Tests of the hints for rule expressions that can never be true."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.errors import FilterError

@@ -1,7 +1,5 @@
 """Tests that a rule's memory is counted, stays within its client's limit, and that an overflow affects only its key."""
 
-from __future__ import annotations
-
 import gc
 import random
 import tracemalloc

@@ -1,7 +1,5 @@
 """Tests of parsing rules from text and keyword arguments, including error positions and messages."""
 
-from __future__ import annotations
-
 import datetime
 import inspect
 import re

@@ -1,7 +1,5 @@
 """Tests of a fold (a rule's state machine): its limits, clock, keys and reports of the current state."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -3,8 +3,6 @@
 `uv run python -m tests.unit.rules.test_saved_formats` adds a file for the current format. Never rewrite old files.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import patch
 

@@ -3,8 +3,6 @@
 The thesis's windows include both ends; ours include only the older end. Tests note where this changes a time.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.rules.parser import parse_rule

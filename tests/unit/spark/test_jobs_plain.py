@@ -1,7 +1,5 @@
 """Tests of job code that runs without Spark: limits, transitions, batch sums, tables, options and report parts."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

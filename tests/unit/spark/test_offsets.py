@@ -1,7 +1,5 @@
 """The offsets at which the micro-batches of a streaming query end."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of Spark options, offsets and Java selection that need neither Spark nor a JVM."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The pipeline and the jobs delete no file that another program has put into a table's folder."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of the Spark data source without a JVM. The tests call its Python methods as Spark would."""
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

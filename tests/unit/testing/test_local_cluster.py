@@ -1,7 +1,5 @@
 """The SDK's guarantees, tested against the real state machines in `cluster.testing.LocalCluster`."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

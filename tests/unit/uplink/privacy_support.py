@@ -1,7 +1,5 @@
 """The helpers that `test_privacy.py` shares with other test modules."""
 
-from __future__ import annotations
-
 from cluster.config import settings_from
 from cluster.uplink.privacy.results import definitions_of, with_definitions
 from cluster.uplink.privacy.settings import PrivacySettings

@@ -1,7 +1,5 @@
 """A private value leaves under no other name, and a value that is only equal to it by chance still leaves."""
 
-from __future__ import annotations
-
 import json
 from itertools import product
 

@@ -1,7 +1,5 @@
 """An uplink between two simulated brokers: its limits, failures, retained readings and interest."""
 
-from __future__ import annotations
-
 import pytest
 
 from actors.edge.control import uplink_flow

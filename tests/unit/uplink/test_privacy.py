@@ -1,7 +1,5 @@
 """The privacy rules: what leaves, and that a private value leaves in no other form."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,7 +1,5 @@
 """Sinks distinguish a gateway's result from a device's imitation after a second hop, whatever either hop hides."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.config import config_from, settings_from

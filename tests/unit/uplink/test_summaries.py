@@ -1,7 +1,5 @@
 """Reports that are placed on gateways, between real uplinks and a simulated cluster."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """User attributes: the placeholder `{user.NAME}` in roles."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Logins that firmware dictates: odd names, short passwords, shared logins, no login, and Mosquitto's hashes."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

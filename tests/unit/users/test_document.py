@@ -1,7 +1,5 @@
 """Tests of parsing the users file, including the line number reported for each error."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that line-by-line edits of the users file preserve its comments, order and formatting."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from pathlib import Path

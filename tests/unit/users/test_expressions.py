@@ -1,7 +1,5 @@
 """Expressions in the filters of roles, and in the subscriptions of restricted users."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

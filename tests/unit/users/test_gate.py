@@ -1,7 +1,5 @@
 """Tests of login: which clients are admitted, and what a refusal reveals to the client."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from cluster.messages import Users

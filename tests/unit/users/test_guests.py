@@ -1,7 +1,5 @@
 """Tests of guests: users who are not in the users file and log in with a token or through a directory."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

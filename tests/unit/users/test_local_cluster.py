@@ -1,7 +1,5 @@
 """Tests of authentication and permissions on a complete in-process cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a device's login computes for its role."""
 
-from __future__ import annotations
-
 from cluster.users.document import Role
 from cluster.users.permission import Permission
 from tests.unit.mqtt.cost_support import calls_of

@@ -1,7 +1,5 @@
 """Tests that a publisher's role constrains the payload, user properties and retained topic that subscribers get."""
 
-from __future__ import annotations
-
 import json
 from contextlib import asynccontextmanager
 from math import inf

@@ -1,7 +1,5 @@
 """Tests of publish and receive permissions, checked against the reference filter evaluator."""
 
-from __future__ import annotations
-
 import random
 import struct
 

@@ -1,7 +1,5 @@
 """Tests of publish permissions on the real state machines: attributes set by roles, refusals and disconnects."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

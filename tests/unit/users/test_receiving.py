@@ -1,7 +1,5 @@
 """Tests of receive permissions on the real state machines, across live changes, crashes, moves and disconnects."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of hashing and verifying stored secrets."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of validating an identity provider's tokens, using generated keys and each kind of invalid token."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

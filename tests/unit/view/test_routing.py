@@ -1,7 +1,5 @@
 """Tests of routing: every process that has the same view sends a message to the same slices."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import Counter

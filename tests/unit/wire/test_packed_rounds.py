@@ -1,7 +1,5 @@
 """Packing and unpacking the readings of a round."""
 
-from __future__ import annotations
-
 from cluster.messages import Run
 from cluster.wire.rounds import packed, unpacked
 

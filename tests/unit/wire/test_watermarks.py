@@ -1,7 +1,5 @@
 """Tests of Watermarks, which detect duplicate publications by sequence number."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Stores who has acknowledged an alarm, when, and with which note."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Counts the changes that the Alarms screen makes, and limits how long it waits for the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The requests that list, check, try, save and remove conditions."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

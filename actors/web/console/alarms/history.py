@@ -4,8 +4,6 @@ A durable session collects the results while the web server is down, and a resul
 is stored. An alarm gets its record when it starts, because its end replaces the condition's retained start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """Decides what a user may mute. A mute affects every sink, so a restricted user may mute only its own alarms."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

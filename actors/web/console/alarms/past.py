@@ -1,7 +1,5 @@
 """Selects the past alarms that a user may see, and exports them as CSV."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from datetime import tzinfo

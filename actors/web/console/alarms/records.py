@@ -8,8 +8,6 @@ Only the cluster's own user may use that client id. A cluster without users cann
 each record is also signed with the cluster's secret key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hmac

@@ -1,7 +1,5 @@
 """What the Alarms screen derives from a condition's rule, and how much of it a restricted user may learn."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final

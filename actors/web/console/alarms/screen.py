@@ -4,8 +4,6 @@ A user's alarms, conditions and trials come through a client that is logged in a
 role. Acknowledging, muting and the history are authorised here. `kittiwake alarm` makes the same requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 import contextlib

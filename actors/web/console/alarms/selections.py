@@ -3,8 +3,6 @@
 The page cannot name them itself, because it lists only the first hundred.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections import Counter
 

@@ -7,8 +7,6 @@ and reports the longest one that it could finish.
 A subscription cannot use `in_zone`. Such a trial subscribes to the readings, and runs the same engine in this process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import time

@@ -4,8 +4,6 @@ Indexing every number of every device would cost each cluster time and disk, for
 output is scanned instead, newest rows first and for SCAN_S per request, so a long period appears piece by piece.
 """
 
-from __future__ import annotations
-
 import time
 from abc import ABC, abstractmethod
 from collections import defaultdict

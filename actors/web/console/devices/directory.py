@@ -4,8 +4,6 @@ The output has no permissions, and two customers may use the same device name. E
 has an index of its own, as in `history/`, which holds only the readings that match the filter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

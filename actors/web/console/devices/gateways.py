@@ -1,7 +1,5 @@
 """Asks the cluster which gateways are connected. Only the index remembers those that are cut off."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

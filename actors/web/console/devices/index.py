@@ -5,8 +5,6 @@ transaction. The file outlives the output's rows, so a device stays listed howev
 `web.history.raw_days`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import re

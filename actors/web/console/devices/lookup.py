@@ -1,7 +1,5 @@
 """Finds the device that the key of a rule stands for, and the attribute values that single out a device."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

@@ -8,8 +8,6 @@ Each of ATTRIBUTE_COLUMNS holds the attributes of one type, as a flat list of en
 A message that is no plain reading, such as a will, has a *mark* (`About`) with its kind and its device's names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The requests of the Devices screen. Restricted users get only what their role's `receive` and `past` allow."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

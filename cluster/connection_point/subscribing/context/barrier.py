@@ -5,8 +5,6 @@ change (removing a nonexistent subscription) through each access point to each m
 time share a barrier.
 """
 
-from __future__ import annotations
-
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.routing.changes import PendingChanges
 from cluster.connection_point.state.membership import Membership

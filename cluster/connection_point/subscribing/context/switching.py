@@ -19,8 +19,6 @@ After each switch, subscriptions with initial="valid" receive the newly matching
 change waits for that.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The helpers that `test_backup.py` shares with other test modules."""
 
-from __future__ import annotations
-
 from cluster.client import connect
 
 

@@ -1,7 +1,5 @@
 """Copies of SQLite files that another process is writing."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """A backup has every file that any setting names, and serves without the original's files."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

@@ -1,7 +1,5 @@
 """The backup of a cluster whose state is in PostgreSQL."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """The single-process broker, through real sockets and files."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

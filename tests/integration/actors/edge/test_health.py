@@ -1,7 +1,5 @@
 """The start gate and the health verdict of a real broker, whose sinks run on the test's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """`kittiwake edge` as a process: the other commands, a kill, and the change to `kittiwake up` and back."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

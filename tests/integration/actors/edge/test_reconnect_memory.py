@@ -1,7 +1,5 @@
 """The memory of a broker process stays level while a fleet reconnects over TLS and WebSocket. `-s` prints it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """An edge with an upstream and privacy rules, through real brokers, sockets, files and commands."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import urllib.request

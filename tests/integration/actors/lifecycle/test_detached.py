@@ -1,7 +1,5 @@
 """A detached cluster without Ray: its coordinator runs on this event loop, with a real lease and a real store."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """`kittiwake reload`, SIGHUP and `kittiwake config check`, against real brokers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Clusters with shared ports, and the real HAProxy with the shipped configuration in front of them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

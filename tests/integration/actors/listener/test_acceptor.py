@@ -1,7 +1,5 @@
 """The client port: binding before accepting, pausing accepts, and one accept per event loop iteration."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

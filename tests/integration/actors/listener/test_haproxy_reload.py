@@ -1,7 +1,5 @@
 """The real HAProxy with the shipped configuration and script, in front of mock machines, before and after a reload."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """The queue of accepted sockets: its bound, its order, and the sockets that it skips."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Several MQTT listeners in one cluster, each with its own address, certificate and logins."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The MQTT listener: standard clients over TCP, TLS and WebSocket, port selection, and allowed origins."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """The PROXY protocol, and a cluster behind the real HAProxy with the shipped configuration."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """All connection points listen on the same ports, report their readiness, and forward durable clients."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """TLS on the client port: accepted and rejected clients, and certificate rotation without disconnects."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

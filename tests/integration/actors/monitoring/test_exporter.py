@@ -1,7 +1,5 @@
 """The Prometheus endpoints over real sockets: content, access control and service discovery."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -4,8 +4,6 @@ Each seed generates an ACL file and a table of (user, client id, topic). On both
 topics and publishes to each of them, and an unrestricted observer does the same.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import getpass

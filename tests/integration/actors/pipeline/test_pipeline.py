@@ -1,7 +1,5 @@
 """The pipeline's settings, verdict, supervision and copy in PostgreSQL, without a Spark session."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The log's formats and summaries, and client events and traces on a real broker."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

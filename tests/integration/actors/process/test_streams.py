@@ -1,7 +1,5 @@
 """A process with guarded streams neither blocks nor fails, and accounts for every line."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pty

@@ -1,7 +1,5 @@
 """Authentication: password hashing in threads, and HTTP directory lookups against a test server."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

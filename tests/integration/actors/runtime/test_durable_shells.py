@@ -1,7 +1,5 @@
 """Durable sessions survive a cluster restart in the same data directory, using real sockets and files."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """The status names the files that a replacement could not use, and a replacement serves what it can."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Slices on one event loop exchange messages by reference, with the guarantees of a lane."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

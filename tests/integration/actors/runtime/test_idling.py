@@ -1,7 +1,5 @@
 """An idle process ticks less often, and returns to the normal interval before that could delay anything."""
 
-from __future__ import annotations
-
 import math
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """TLS and port ranges for the connections between cluster processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

@@ -1,7 +1,5 @@
 """Slices on real sockets find the place where messages wait, and do not count what a client causes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

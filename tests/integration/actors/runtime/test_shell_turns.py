@@ -1,7 +1,5 @@
 """A shell reads busy lanes in turn, so that no lane starves the state machine's ticks or the other lanes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """An in-process cluster of shells over loopback sockets: disconnecting a lane loses no messages."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import secrets

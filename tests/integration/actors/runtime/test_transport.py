@@ -1,7 +1,5 @@
 """The lane handshake over loopback sockets: accepted and rejected peers, and what each end reports."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import struct

@@ -1,7 +1,5 @@
 """The helpers that `test_postgres.py` shares with other test modules."""
 
-from __future__ import annotations
-
 from actors.sinks.consumer import UndeliverableError
 from actors.sinks.postgres import PostgresDestination
 from cluster.config.sinks import PostgresSink

@@ -1,7 +1,5 @@
 """Mutes and the Alertmanager sink, between a real broker and a scripted receiver or a real Alertmanager."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

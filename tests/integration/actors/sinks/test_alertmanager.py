@@ -1,7 +1,5 @@
 """What a real Alertmanager sends to its own receiver about the alarms of a sink."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The configuration of sinks, their process, and the commands `sink` and `dead-letters`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

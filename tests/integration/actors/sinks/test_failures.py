@@ -1,7 +1,5 @@
 """A sink whose consumer fails reports the cause, and keeps its queue."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The webhooks' HTTP client against a server that replies with given bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

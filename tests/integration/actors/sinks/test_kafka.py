@@ -1,7 +1,5 @@
 """The Kafka sink against librdkafka's mock cluster, which speaks the Kafka protocol on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The PostgreSQL sink against a real server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """The PostgreSQL sink with prepared tables, minimal grants, other encodings, a pooler and standbys."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """A sink that must find out whether its notifications or its destination are at fault."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

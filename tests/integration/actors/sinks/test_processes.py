@@ -1,7 +1,5 @@
 """A sink with several processes, against a real PostgreSQL server. The swarm simulator adds the cluster's faults."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Sinks that select by severity, and readings that imitate results."""
 
-from __future__ import annotations
-
 import json
 import time
 

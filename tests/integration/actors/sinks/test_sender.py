@@ -1,7 +1,5 @@
 """One webhook request, and the rules for URLs and addresses. Only this test's own servers are contacted."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

@@ -1,7 +1,5 @@
 """The setting `time`, in each destination that sends a reading's time."""
 
-from __future__ import annotations
-
 import json
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Webhook and Apprise sinks between a real broker and a scripted receiver."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """A gateway between two real brokers, with real sockets and files."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """A report that is placed on a gateway, through real brokers with users, sockets and files."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Which client reads are batched, and which reach the state machine immediately."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 

@@ -1,7 +1,5 @@
 """A connection point raises its open-file limit and accepts only as many clients as that limit allows."""
 
-from __future__ import annotations
-
 import resource
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The decision whether any one machine may be lost, and its lines in `kittiwake status`."""
 
-from __future__ import annotations
-
 import copy
 import os
 from concurrent.futures import Future

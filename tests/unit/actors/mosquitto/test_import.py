@@ -1,7 +1,5 @@
 """`kittiwake import mosquitto`: the files that it writes, and the lines that it reports."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A full garbage collection follows growth, and not clients that come and go."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from unittest.mock import call, patch

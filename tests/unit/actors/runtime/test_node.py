@@ -1,7 +1,5 @@
 """Measuring a node's load from kernel statistics."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A connection point's listen address, and the address advertised to clients."""
 
-from __future__ import annotations
-
 import pytest
 
 from actors.runtime.start import _client_port, _named_host

@@ -1,7 +1,5 @@
 """Processes load only the libraries and layers that they use."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

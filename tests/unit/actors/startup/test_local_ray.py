@@ -1,7 +1,5 @@
 """Starting a local Ray instance: its token, its environment, and cleanup after an interrupted start."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

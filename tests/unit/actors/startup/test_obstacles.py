@@ -1,7 +1,5 @@
 """Pre-start checks report each conflict, the process that holds the resource, and the setting to change."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

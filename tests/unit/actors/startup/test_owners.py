@@ -1,7 +1,5 @@
 """A renamed, moved or restored cluster keeps its data, and a second cluster does not get them."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """A slow startup step is reported once, and only if it is slow."""
 
-from __future__ import annotations
-
 import queue
 
 import pytest

@@ -1,7 +1,5 @@
 """Lines from Kittiwake's own processes are picked out of Ray's output and written to stderr."""
 
-from __future__ import annotations
-
 import pytest
 
 from actors.startup.ray_output import ray_output

@@ -1,7 +1,5 @@
 """Local clusters are discovered through their run files, and dead clusters are ignored."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

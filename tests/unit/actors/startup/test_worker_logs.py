@@ -1,7 +1,5 @@
 """The output of a private Ray's workers is followed, and their log files take bounded space."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

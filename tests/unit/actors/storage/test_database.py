@@ -1,7 +1,5 @@
 """The error for a locked SQLite file names the possible holder of the lock."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

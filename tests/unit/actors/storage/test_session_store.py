@@ -1,7 +1,5 @@
 """The durable session store reads back what was written, and agrees with its in-memory counterpart."""
 
-from __future__ import annotations
-
 import queue
 import random
 import sqlite3

@@ -1,7 +1,5 @@
 """The coordinator's state store reads back what was written, and reports invalid files."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import stat

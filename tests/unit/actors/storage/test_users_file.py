@@ -1,7 +1,5 @@
 """The users file: errors that prevent startup, updates sent to the coordinator, and concurrent writers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

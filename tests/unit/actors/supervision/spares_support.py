@@ -1,7 +1,5 @@
 """The helpers that `test_spares.py` shares with other test modules."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Coordinator exclusivity: one lock, one run and one node. A dead process releases everything it held."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl

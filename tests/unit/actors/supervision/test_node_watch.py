@@ -1,7 +1,5 @@
 """The choice of a node for the first coordinator."""
 
-from __future__ import annotations
-
 import socket
 
 from actors.supervision.node_watch import reachable_node

@@ -1,7 +1,5 @@
 """Role processes run at normal priority, although Ray lowers the priority of its workers."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Access point, matcher, exit point and role during recovery: which state is discarded and which is restarted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The pool of warm spare processes, with Ray mocked: its size, refills, and adoption by a new coordinator."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """The standby process, with Ray mocked: creation, announcement, replacement when unusable, and endless retries."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

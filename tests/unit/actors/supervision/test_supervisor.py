@@ -1,7 +1,5 @@
 """The supervisor, with Ray mocked: it reports crashes and failed starts with reasons, but not requested stops."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Failed logins are rate limited per second, without affecting clients that are already connected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

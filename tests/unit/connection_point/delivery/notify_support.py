@@ -1,7 +1,5 @@
 """The helpers that `test_notify.py` shares with other test modules."""
 
-from __future__ import annotations
-
 import struct
 
 from cluster.messages import Delivered

@@ -1,7 +1,5 @@
 """Notification delivery at the connection point: credit, slow-consumer policies, and who is blocked how long."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Publishers wait for a subscriber that keeps up, under every policy. `tests/sim/test_overload.py` adds real time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The manual's table of slow-consumer policies, tested with a non-reading SDK client on a local cluster."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 from typing import Any

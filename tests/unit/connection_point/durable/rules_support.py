@@ -1,7 +1,5 @@
 """The helpers that `test_rules.py` shares with other test modules."""
 
-from __future__ import annotations
-
 from cluster.config import Config, FoldingSettings, Layers
 from tests.unit.connection_point.rules.rules_support import take
 

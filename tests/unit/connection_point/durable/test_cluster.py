@@ -1,7 +1,5 @@
 """Durable sessions survive reconnects, client restarts, home crashes and logins at other connection points."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

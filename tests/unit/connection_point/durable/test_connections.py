@@ -1,7 +1,5 @@
 """Durable sessions: publishing, logins while the coordinator is down, and moves to a departing connection point."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.messages import (

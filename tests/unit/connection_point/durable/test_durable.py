@@ -1,7 +1,5 @@
 """Requests rejected in a durable session: the client gets the reason, and the session is unchanged."""
 
-from __future__ import annotations
-
 from itertools import chain, repeat
 
 import pytest

@@ -1,7 +1,5 @@
 """A full queue with the policy `block` drops nothing while a reader is expected, and no queue is deleted silently."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

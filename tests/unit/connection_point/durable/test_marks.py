@@ -1,7 +1,5 @@
 """The per-publisher watermarks that a migrated durable session keeps, and when they are dropped."""
 
-from __future__ import annotations
-
 from cluster.config import Config, Durable
 from cluster.connection_point.durable import moving
 from cluster.connection_point.durable.session import DurableSession

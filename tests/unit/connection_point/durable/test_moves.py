@@ -1,7 +1,5 @@
 """Interrupted migrations of durable sessions between connection points, on the real state machines."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

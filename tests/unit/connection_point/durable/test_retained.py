@@ -1,7 +1,5 @@
 """Delivery of valid (retained) publications to durable sessions, in the queue alone and in a local cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """Rule state in durable sessions survives reconnects, client restarts, crashes and migrations."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

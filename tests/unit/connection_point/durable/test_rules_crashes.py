@@ -4,8 +4,6 @@ The crash comes at a chosen step: a message delivered to a connection point, or 
 tested by default, and every step with KITTIWAKE_EVERY_STEP=1.
 """
 
-from __future__ import annotations
-
 import os
 
 import msgspec

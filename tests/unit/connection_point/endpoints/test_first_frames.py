@@ -1,7 +1,5 @@
 """A bad first frame from an unauthenticated client gets a clear error code or no reply, and leaks no state."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.config import Config

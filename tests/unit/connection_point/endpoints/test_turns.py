@@ -1,7 +1,5 @@
 """Fairness among greedy clients: round-robin scheduling, unread replies and pending subscription changes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

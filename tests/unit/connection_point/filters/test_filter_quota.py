@@ -1,7 +1,5 @@
 """The per-user quotas on the size and cost of filters."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

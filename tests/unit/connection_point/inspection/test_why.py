@@ -1,7 +1,5 @@
 """Explaining a delivery: the connection point's records, the coordinator's forwarding, and the verdict."""
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Callable

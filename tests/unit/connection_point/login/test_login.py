@@ -1,7 +1,5 @@
 """Connections, logins and their limits: every reason for disconnecting a client, with its error code."""
 
-from __future__ import annotations
-
 import random
 import struct
 

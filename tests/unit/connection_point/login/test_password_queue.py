@@ -1,7 +1,5 @@
 """Slow password checks: their queue, the sharing of their results, and the limit on guessing."""
 
-from __future__ import annotations
-
 from cluster.config import Config
 from cluster.messages import COORDINATOR_PEER, Authenticated, LaneUp, PasswordsVerified, Received
 from cluster.users.budgets import FAILURES

@@ -1,7 +1,5 @@
 """Connections whose tokens share a subject each get their own token's role, and renew it without reconnecting."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """What holds for every handover: its documented states, its barrier, and the batches in which sessions follow."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """What a departing connection point waits for before it stops, and the state it keeps for departed clients."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import msgspec

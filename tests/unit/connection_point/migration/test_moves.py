@@ -1,7 +1,5 @@
 """View changes at a connection point: clients switch access points without reordering, or migrate elsewhere."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """A subscriber that moves gets each publication once, whatever it was doing and whatever is retransmitted."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import contextmanager
 

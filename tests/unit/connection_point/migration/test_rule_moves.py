@@ -1,7 +1,5 @@
 """Rule state migrates with a non-durable client when its connection point is removed."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Which sessions a connection point gives away first."""
 
-from __future__ import annotations
-
 from cluster.messages import COORDINATOR_PEER, Received
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.rebalancing import ChooseClients, MeasureLoad, Share

@@ -1,7 +1,5 @@
 """Publication accounting: every accepted publication is counted in exactly one state at all times."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -1,7 +1,5 @@
 """Publications through the connection point: windows, credit, runs, acknowledgements."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """Publisher credit: per-role rate limits, rejected publications, and clients that exceed their credit."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Wire names of the slow-consumer policies, and how `latest_per_key` derives a key from a value."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

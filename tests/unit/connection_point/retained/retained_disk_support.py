@@ -1,7 +1,5 @@
 """The helpers that `test_retained_disk.py` shares with other test modules."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from cluster.config import Config

@@ -1,7 +1,5 @@
 """Small helpers that the tests in this folder share."""
 
-from __future__ import annotations
-
 from cluster.client import Client, Subscription
 from cluster.messages import CONNECTION_POINT
 from cluster.testing import LocalCluster

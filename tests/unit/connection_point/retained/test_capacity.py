@@ -1,7 +1,5 @@
 """Retained values at the limits: replacements are accepted, new keys are refused, and the operator can see why."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A new subscriber gets a key's values in order, even if they are published while its search runs."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Each key has at most one valid (retained) publication, across all publishers and connection points."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 

@@ -1,7 +1,5 @@
 """Two publications from one publisher claim the same key concurrently at two connection points."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,7 +1,5 @@
 """Publications with `valid_for`, tested through the SDK on `cluster.testing.LocalCluster`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """Persistence of valid publications: what waits for the disk write, and what a restart restores."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

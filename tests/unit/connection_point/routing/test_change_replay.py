@@ -1,7 +1,5 @@
 """Recovery resends subscription changes in small batches."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """All subscriptions of disconnected clients are removed, in small batches."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.connection_point.routing.changes import CHANGES_IN_FLIGHT, REMOVALS_IN_FLIGHT

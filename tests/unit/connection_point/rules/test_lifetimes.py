@@ -1,7 +1,5 @@
 """A subscription or condition with a lifetime ends on time, whatever happens to its connection."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

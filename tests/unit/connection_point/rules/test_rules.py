@@ -1,7 +1,5 @@
 """Subscriptions with a rule: the notifications clients get, their timing, and cleanup after a disconnect."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

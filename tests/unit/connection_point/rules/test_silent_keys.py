@@ -1,7 +1,5 @@
 """Silent keys make space for new ones."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

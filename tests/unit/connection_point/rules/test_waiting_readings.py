@@ -1,7 +1,5 @@
 """A reading that waits inside the broker is no silence, and a device that has stopped is still reported."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Small helpers that the tests in this folder share."""
 
-from __future__ import annotations
-
 from cluster.config import Config
 from cluster.connection_point.routing.changes import REMOVALS_IN_FLIGHT
 from cluster.connection_point.routing.forwarder import MESSAGE_CHANGES

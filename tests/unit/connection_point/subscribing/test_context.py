@@ -1,7 +1,5 @@
 """Filters with `$names` and `set_context`, tested through the SDK. `sim/walkers.py` covers the races."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Publications that race with a context change, in interleavings that the simulator rarely generates."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from itertools import count

@@ -1,7 +1,5 @@
 """Receive permissions are combined with a subscriber's filters, and can change during delivery."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

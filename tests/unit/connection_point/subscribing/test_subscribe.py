@@ -1,7 +1,5 @@
 """Subscriptions at the connection point: confirmation once active, errors with position and limit, and removal."""
 
-from __future__ import annotations
-
 import json
 
 import pytest
