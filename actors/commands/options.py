@@ -2,17 +2,15 @@
 
 import functools
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import click
 from click.core import ParameterSource
 
 DEFAULT_URL = "kittiwake://127.0.0.1:7400"
 
-Command = TypeVar("Command", bound=Callable[..., Any])
 
-
-def options(*decorators: Callable[[Command], Command]) -> Callable[[Command], Command]:
+def options[Command: Callable[..., Any]](*decorators: Callable[[Command], Command]) -> Callable[[Command], Command]:
 
     def add(command: Command) -> Command:
         for decorator in reversed(decorators):

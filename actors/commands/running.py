@@ -6,12 +6,11 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from actors.commands.failures import Interrupted
 from actors.process.streams import drain_streams
 
-T = TypeVar("T")
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 ONE_SIGNAL_S = 1.0
 """Signals within this interval count as one, because tools like `timeout` signal a process and then its group."""
@@ -66,7 +65,7 @@ class SignalHandlers:
         self._task.cancel()
 
 
-def run(command: Callable[[SignalHandlers], Coroutine[Any, Any, T]], *, fast: bool = False) -> T:
+def run[T](command: Callable[[SignalHandlers], Coroutine[Any, Any, T]], *, fast: bool = False) -> T:
     """Run a command's coroutine, on uvloop if `fast` and installed. Raises Interrupted if a signal cancelled it."""
 
     async def supervised() -> T:

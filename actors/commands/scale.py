@@ -4,7 +4,7 @@ import itertools
 import json
 import re
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -20,7 +20,6 @@ from cluster.messages.documents import Document
 if TYPE_CHECKING:
     from cluster.admin import Admin
 
-T = TypeVar("T")
 
 LAYERS = ("connection_points", "access_points", "matchers", "exit_points")
 COPIES, WORKERS = "matcher_copies", "workers"
@@ -198,7 +197,7 @@ def abort(config_path: str | None, as_json: bool) -> None:
     _show(ask(config_path, lambda admin: admin.abort()), describe_operation, as_json)
 
 
-def ask(config_path: str | None, work: Callable[[Admin], Coroutine[Any, Any, T]]) -> T:
+def ask[T](config_path: str | None, work: Callable[[Admin], Coroutine[Any, Any, T]]) -> T:
     from actors.clients.admin_client import open_admin
 
     config = chosen_config(config_path)

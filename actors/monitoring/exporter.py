@@ -25,7 +25,7 @@ from itertools import groupby
 from math import inf
 from pathlib import Path
 from socketserver import TCPServer, ThreadingMixIn
-from typing import Any, TypeVar
+from typing import Any
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
 from prometheus_client import CollectorRegistry, make_wsgi_app
@@ -51,7 +51,6 @@ _FAMILIES: dict[Kind, Any] = {
     Kind.HISTOGRAM: HistogramMetricFamily,
 }
 
-Answer = TypeVar("Answer")
 
 log = logging.getLogger("kittiwake")
 
@@ -189,7 +188,7 @@ class Exporter(Collector):
                     family.add_metric(series.labels, series.value)
             yield family
 
-    def _on_loop(self, function: Callable[[], Answer]) -> Answer:
+    def _on_loop[Answer](self, function: Callable[[], Answer]) -> Answer:
         answer: concurrent.futures.Future[Answer] = concurrent.futures.Future()
 
         def run() -> None:

@@ -1,7 +1,7 @@
 """Reads the headers, parameters and body of an NGSI-v2 request, and builds responses."""
 
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from aiohttp import web
@@ -13,8 +13,6 @@ from actors.web.bodies import check_containers, list_response
 from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.rendering import Form
 from cluster.ngsi.syntax import service_name, service_paths
-
-T = TypeVar("T")
 
 JSON: Final = "application/json"
 TEXT: Final = "text/plain"
@@ -77,7 +75,7 @@ class Call:
         """Return the body, which describes one entity or subscription, or a part of one."""
         return self.storable(self.json())
 
-    def storable(self, value: T) -> T:
+    def storable[T](self, value: T) -> T:
         """Return a part of the body, unless it is too large to be stored. Validating it would take much longer."""
         limit = self.subscriptions.config.client_limits.string_bytes
         if len(self.body) > limit and (size := len(msgspec.json.encode(value))) > limit:
@@ -114,7 +112,7 @@ class Call:
         offset, limit = self._number("offset", 0, 2**31), self._number("limit", 20, LIMIT_MAX)
         return slice(offset, offset + limit)
 
-    async def page(self, items: Sequence[T], render: Callable[[T], Any]) -> web.Response:
+    async def page[T](self, items: Sequence[T], render: Callable[[T], Any]) -> web.Response:
         """Return the requested page of a list, and with `options=count` the length of the list."""
         window = self.window()
         self.accepted(JSON)

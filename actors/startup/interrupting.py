@@ -5,9 +5,7 @@ import signal
 import threading
 from collections.abc import Callable, Iterator
 from types import FrameType
-from typing import TypeVar
 
-T = TypeVar("T")
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
@@ -46,7 +44,7 @@ def held() -> Iterator[None]:
         _HELD[0] = False
 
 
-def call(work: Callable[[], T]) -> T:
+def call[T](work: Callable[[], T]) -> T:
     """Run `work` and return its result. Raises BrokenOff if SIGINT or SIGTERM arrives meanwhile.
 
     Both signal handlers are restored afterwards, even if `work` replaced them. Off the main thread, this simply calls

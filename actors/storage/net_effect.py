@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, filterfalse, islice, repeat
 from operator import attrgetter, itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from cluster.connection_point.journal import (
     ASIDE,
@@ -39,7 +39,6 @@ from cluster.rules.records import RuleRecord
 ROWS_PER_WRITE = 64
 """The most rows in one of the normal form's writes, so that a checkpoint can pause between them."""
 
-T = TypeVar("T")
 _key, _part, _data, _last = itemgetter(0), itemgetter(1), itemgetter(2), attrgetter("last")
 
 
@@ -199,13 +198,13 @@ class NetEffect:
             yield SaveWatermarks(dict(items)), len(items), 0
 
 
-def _pop_all(rows: dict[T, Any], keys: Iterable[T]) -> list[Any]:
+def _pop_all[T](rows: dict[T, Any], keys: Iterable[T]) -> list[Any]:
     """Remove the keys, and return their values, with () for a missing one."""
     pop: Callable[..., Any] = rows.pop
     return list(map(pop, keys, repeat(())))
 
 
-def _chunks(rows: Iterable[T]) -> Iterator[list[T]]:
+def _chunks[T](rows: Iterable[T]) -> Iterator[list[T]]:
     remaining = iter(rows)
     while chunk := list(islice(remaining, ROWS_PER_WRITE)):
         yield chunk

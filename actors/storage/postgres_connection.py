@@ -11,7 +11,7 @@ import os
 import socket
 import time
 from collections.abc import Generator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 from psycopg.errors import Diagnostic, PipelineAborted
@@ -24,8 +24,6 @@ OVERDUE_S = 2.0
 
 _SERVER = "SELECT inet_server_addr(), inet_server_port(), extract(epoch FROM pg_postmaster_start_time())"
 """Identifies a server, also behind a proxy or a floating address."""
-
-T = TypeVar("T")
 
 
 class PrimaryConnection(psycopg.Connection[Any]):
@@ -87,11 +85,11 @@ class PrimaryConnection(psycopg.Connection[Any]):
             raise failure
         return cursor
 
-    def wait(self, gen: Generator[Any, Any, T], *arguments: Any, **options: Any) -> T:
+    def wait[T](self, gen: Generator[Any, Any, T], *arguments: Any, **options: Any) -> T:
         """Extend psycopg's loop for all network I/O, which resumes `gen` ten times a second even without an answer."""
         return super().wait(self._watched(gen), *arguments, **options)
 
-    def _watched(self, steps: Generator[Any, Any, T]) -> Generator[Any, Any, T]:
+    def _watched[T](self, steps: Generator[Any, Any, T]) -> Generator[Any, Any, T]:
         due_s = time.monotonic() + OVERDUE_S
         try:
             wanted = next(steps)

@@ -7,7 +7,6 @@ Ray's head is away.
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from actors.process.tasks import Tasks
 from actors.storage.database import StoreUnavailable
@@ -20,8 +19,6 @@ SLOW_S = 0.5
 Together with the interval between lease renewals, the limit must stay below `timing.machine_lost_ms`. A coordinator
 that is cut off then stops its clock before it declares any machine dead.
 """
-
-T = TypeVar("T")
 
 
 class Outage:
@@ -57,11 +54,11 @@ class StoreCalls:
         self._turn = asyncio.Lock()
         self.pending = Tasks()
 
-    def submit(self, work: Callable[[], T]) -> asyncio.Task[T]:
+    def submit[T](self, work: Callable[[], T]) -> asyncio.Task[T]:
         """Run `work` after all earlier calls, and repeat it for as long as it raises StoreUnavailable."""
         return self.pending.start(self._repeat(work))
 
-    async def _repeat(self, work: Callable[[], T]) -> T:
+    async def _repeat[T](self, work: Callable[[], T]) -> T:
         async with self._turn:
             while True:
                 try:
@@ -69,7 +66,7 @@ class StoreCalls:
                 except StoreUnavailable:
                     await asyncio.sleep(RETRY_S)
 
-    async def attempt(self, work: Callable[[], T]) -> T:
+    async def attempt[T](self, work: Callable[[], T]) -> T:
         """Run `work` once. Raises StoreUnavailable."""
         loop = asyncio.get_running_loop()
         slow = loop.call_later(SLOW_S, self._outage.begin, self, StoreUnavailable(f"no answer for {SLOW_S:g} s"))

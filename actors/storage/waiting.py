@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from concurrent import futures
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from actors.storage.database import StoreUnavailable
 from actors.storage.full_disk import is_disk_full, probe_space
@@ -35,17 +35,16 @@ _RESUMES = {
     DISK_HUNG: "can use the disk again",
 }
 
-T = TypeVar("T")
 
 log = logging.getLogger("kittiwake")
 
 
 class Retry(Protocol):
-    def __call__(self, work: Callable[[], T], /) -> T:
+    def __call__[T](self, work: Callable[[], T], /) -> T:
         """Call `work`, and decide whether to repeat it if it raises StoreUnavailable."""
 
 
-def once(work: Callable[[], T]) -> T:
+def once[T](work: Callable[[], T]) -> T:
     """A Retry that never waits, for commands."""
     return work()
 
@@ -133,7 +132,7 @@ class StoreWait:
         self._change(self.cause or DISK_SLOW)
         return asyncio.wrap_future(writing)
 
-    def retry(self, work: Callable[[], T], closing: threading.Event, directory: Path | None = None) -> T:
+    def retry[T](self, work: Callable[[], T], closing: threading.Event, directory: Path | None = None) -> T:
         """Repeat `work` until it succeeds, and return its result. Blocking.
 
         Raises the error of `work` if waiting cannot help, or if `closing` is set.
@@ -157,7 +156,7 @@ class StoreWait:
                     self.end()
                 return result
 
-    async def retry_in_thread(self, work: Callable[[], T], directory: Path | None = None) -> T:
+    async def retry_in_thread[T](self, work: Callable[[], T], directory: Path | None = None) -> T:
         """Run `retry` without blocking the event loop. Cancellation stops the retries."""
         closing = threading.Event()
         try:

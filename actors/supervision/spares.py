@@ -18,7 +18,7 @@ import logging
 import threading
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from actors.process.tasks import Tasks
 
@@ -35,7 +35,6 @@ AT_ONCE = 2
 """Spare processes starting at once, unless more workers are expected. Each needs about one second of CPU time."""
 PREFIX = "spare-"
 
-T = TypeVar("T")
 
 log = logging.getLogger("kittiwake")
 
@@ -249,7 +248,7 @@ def node_of(name: str) -> str:
     return name.partition("@")[2]
 
 
-async def in_own_thread(work: Callable[..., T], *arguments: Any) -> T:
+async def in_own_thread[T](work: Callable[..., T], *arguments: Any) -> T:
     """Run a blocking Ray call in a new thread.
 
     Such a call can hang while a machine is silent. In a shared thread pool, a few of them would delay all others.
@@ -267,7 +266,7 @@ async def in_own_thread(work: Callable[..., T], *arguments: Any) -> T:
     return await asyncio.wrap_future(result)
 
 
-async def until_answered(request: Callable[[], Awaitable[T]]) -> T:
+async def until_answered[T](request: Callable[[], Awaitable[T]]) -> T:
     """Repeat a request to Ray for as long as Ray's head or the actor is unreachable, which proves no death."""
     while True:
         try:

@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -35,8 +34,6 @@ STOP_S = 8.0
 """How long a stop waits for the summaries to arrive. Docker kills a container after ten seconds."""
 LOSS_LOG_S = 60.0
 """The minimum time between two log lines about dropped or refused readings."""
-
-T = TypeVar("T")
 
 
 def _now() -> Now:
@@ -111,7 +108,7 @@ class RunningUplink:
         self._posted.append(function)
         self._wake.set()
 
-    async def _ask(self, function: Callable[[], T]) -> T:
+    async def _ask[T](self, function: Callable[[], T]) -> T:
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
         def call() -> None:

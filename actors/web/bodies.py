@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import TypeVar
 
 import msgspec
 from aiohttp import web
@@ -11,8 +10,6 @@ from aiohttp import web
 from actors.web.api.forms import BODY_BYTES, HttpError
 from cluster.helpers.quota import Quota
 from cluster.helpers.turns import in_turns
-
-T = TypeVar("T")
 
 BODY_S = 30.0
 BODIES_BYTES = 64 << 20
@@ -69,7 +66,7 @@ def check_containers(body: bytes) -> None:
         raise HttpError(413, "too_large", f"a request may have {CONTAINERS_MAX:,} JSON objects and arrays at most")
 
 
-async def list_response(items: Iterable[T], render: Callable[[T], object], around: bytes = b"%b") -> web.Response:
+async def list_response[T](items: Iterable[T], render: Callable[[T], object], around: bytes = b"%b") -> web.Response:
     """Return a response with the rendered items as a JSON array, which takes the place of `%b` in `around`."""
     start, end = (around % b"[%b]").split(b"%b")
 

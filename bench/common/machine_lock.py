@@ -9,14 +9,11 @@ import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 PATH = Path("/tmp/kittiwake-machine.lock")
 """Not in TMPDIR or the home directory, which differ between users."""
 SKIP = "KITTIWAKE_SKIP_LOCK"
 """A process with this variable neither waits nor locks. The holder sets it for its own subprocesses."""
-
-_Result = TypeVar("_Result")
 
 
 def lock_machine(*, shared: bool = False) -> None:
@@ -51,7 +48,7 @@ def _open() -> int:
     return os.open(PATH, os.O_RDWR | os.O_NOFOLLOW)
 
 
-def run_alone(main: Callable[[], _Result]) -> _Result:
+def run_alone[Result](main: Callable[[], Result]) -> Result:
     """Call a benchmark's `main` once no test or other benchmark runs. A request for help does not wait."""
     if not {"-h", "--help"} & set(sys.argv):
         lock_machine()

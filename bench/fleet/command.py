@@ -44,7 +44,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 from actors.listener.open_files import RESERVED, allow_open_files
@@ -58,7 +58,6 @@ from bench.devices.measuring import cpu_time
 from bench.fleet.load import PASSWORD, devices
 from cluster.users.secrets import stored_password
 
-T = TypeVar("T")
 Row = dict[str, Any]
 
 OWN = "kittiwake"
@@ -79,7 +78,7 @@ async def measure(broker: RunningBroker, ports: list[int], row: Row, options: ar
         until_s = min(time.monotonic() + 4 * options.timeout + options.seconds, options.deadline_s)
         return [await workers.receive(name, max(until_s - time.monotonic(), 0)) for name in workers.pids]
 
-    async def cpu_us(work: Awaitable[T]) -> tuple[float, T]:
+    async def cpu_us[T](work: Awaitable[T]) -> tuple[float, T]:
         async with cpu_time(lambda: process_tree(broker.root_pid)) as used_s:
             result = await work
         return 1e6 * sum(used_s.values()), result

@@ -4,7 +4,7 @@ import gc
 import statistics
 import time
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgpack
 import numpy as np
@@ -15,7 +15,6 @@ from cluster.index import DecodedBatch, Index
 
 Reading = dict[str, Any]
 Numbers = npt.NDArray[np.int64]
-Name = TypeVar("Name", bound=Hashable)
 
 
 class Batch(NamedTuple):
@@ -70,7 +69,9 @@ def in_order(parts: Iterable[Numbers]) -> Numbers:
     return np.sort(np.concatenate(list(parts)))
 
 
-def cpu_us(jobs: Mapping[Name, Callable[[], object]], repeats: int, publications: int) -> dict[Name, list[float]]:
+def cpu_us[Name: Hashable](
+    jobs: Mapping[Name, Callable[[], object]], repeats: int, publications: int
+) -> dict[Name, list[float]]:
     """Run the jobs in turn, `repeats` times. Return the CPU time of each run in microseconds per publication."""
     times: dict[Name, list[float]] = {name: [] for name in jobs}
     gc.disable()  # collections would be caused by the benchmark's objects, not the engine's

@@ -7,14 +7,11 @@ client therefore lives as long as the application has the client, one of its str
 import warnings
 import weakref
 from collections.abc import Callable
-from typing import ParamSpec
 
 from cluster.client.channel import Channel
 
-P = ParamSpec("P")
 
-
-def weakly(method: Callable[P, None]) -> Callable[P, None]:
+def weakly[**P](method: Callable[P, None]) -> Callable[P, None]:
     """Return a function that calls a bound method for as long as the method's object exists."""
     reference = weakref.WeakMethod(method)
 

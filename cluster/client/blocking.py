@@ -16,7 +16,7 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from concurrent.futures import CancelledError
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal
 
 from cluster.client.address import OMITTED_URL, Connector
 from cluster.client.blocking_source import BlockingSource
@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from cluster.language.filter import FilterLike
     from cluster.rules.keywords import AnyRuleKeywords
 
-StreamT = TypeVar("StreamT", bound=Stream)
 
 TAKE_MAX = 256
 """Notifications fetched from the event loop at once, unless `take` asks for more.
@@ -458,7 +457,7 @@ class BlockingClient:
         return f"Blocking{self._client!r}"
 
 
-class BlockingStream(Generic[StreamT]):
+class BlockingStream[StreamT: Stream]:
     """A blocking iterator over notifications, for one reader at a time.
 
     Iteration stops when the stream or the client is closed, and raises the same exceptions as `Stream`. `with` acts

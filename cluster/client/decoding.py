@@ -8,7 +8,7 @@ import contextlib
 import time
 from collections.abc import Callable, Coroutine, Iterable
 from itertools import chain
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from cluster.client.channel import Channel
 from cluster.client.core.inbox import Inbox
@@ -18,8 +18,6 @@ from cluster.client.notices import LOG
 from cluster.errors import ConnectionLostError, DecodeError, SessionError
 from cluster.helpers.duration import Duration, seconds_of
 
-T = TypeVar("T")
-
 UNDECODABLE = "undecodable"
 """The reason under which `dropped` counts the notifications that did not fit. The broker counts dead letters."""
 LOGGED_FIRST = 10
@@ -27,7 +25,7 @@ LOG_INTERVAL_S = 10.0
 """After a stream's first LOGGED_FIRST undecodable readings, one is logged per interval."""
 
 
-class _Decoding(Generic[T]):
+class _Decoding[T]:
     """`take` is the method of the stream that has this channel and this inbox."""
 
     def __init__(self, model: type, take: Callable[..., Any], channel: Channel, inbox: Inbox) -> None:
@@ -68,7 +66,7 @@ async def _reject(reasons: dict[Notification, str]) -> None:
             await notification.reject(reason)
 
 
-class DecodedStream(_Decoding[T]):
+class DecodedStream[T](_Decoding[T]):
     """An asynchronous iterator over pairs of an instance and its notification, as returned by `Stream.decoded`."""
 
     def __aiter__(self) -> Self:
@@ -89,7 +87,7 @@ class DecodedStream(_Decoding[T]):
         return []
 
 
-class BlockingDecodedStream(_Decoding[T]):
+class BlockingDecodedStream[T](_Decoding[T]):
     """The blocking version of `DecodedStream`."""
 
     def __init__(

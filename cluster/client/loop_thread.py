@@ -9,7 +9,7 @@ import time
 import weakref
 from collections.abc import AsyncIterator, Coroutine
 from concurrent.futures import CancelledError, Future
-from typing import Any, TypeVar
+from typing import Any
 
 from cluster.client.abandonment import close_abandoned
 from cluster.client.channel import closed, forked
@@ -19,8 +19,6 @@ from cluster.client.core.publishing import CHUNK_BYTES_MAX, CHUNK_COUNT_MAX
 from cluster.client.notices import LOG
 from cluster.client.threads import CallbackThread, isolate_greenlet
 from cluster.errors import ConnectionLostError
-
-T = TypeVar("T")
 
 GATHERED_MAX = 4 * CHUNK_COUNT_MAX
 GATHERED_BYTES_MAX = 4 * CHUNK_BYTES_MAX
@@ -32,7 +30,7 @@ _current = threading.local()  # in an event loop's thread, `callbacks` is that l
 _clients: weakref.WeakKeyDictionary[Client, CallbackThread] = weakref.WeakKeyDictionary()
 
 
-def result_of(future: Future[T]) -> T:
+def result_of[T](future: Future[T]) -> T:
     """Wait for a submitted coroutine, and cancel it if the caller is interrupted."""
     try:
         return future.result()
@@ -76,7 +74,7 @@ class LoopThread:
     def stopped(self) -> bool:
         return self._stopping
 
-    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def submit[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Schedule a coroutine on the event loop. Raises ConnectionLostError after `stop` or a fork."""
         try:
             if os.getpid() != self._pid:  # a forked child has no loop thread, and would wait forever
@@ -91,7 +89,7 @@ class LoopThread:
             coroutine.close()
             raise
 
-    def run(self, coroutine: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
         """Like `wait`, but cancel the coroutine and raise TimeoutError after `timeout_s`, or the default limit."""
         seconds = self._timeout_s if timeout_s is None else timeout_s
         if seconds is None:
@@ -102,7 +100,7 @@ class LoopThread:
             coroutine.close()  # it may not have started
             raise
 
-    def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def wait[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the event loop and return its result. Interrupting the caller cancels the coroutine."""
         return result_of(self.submit(coroutine))
 
@@ -132,7 +130,7 @@ def _main(loop: asyncio.AbstractEventLoop, callbacks: CallbackThread) -> None:
         loop.close()
 
 
-async def _limited(coroutine: Coroutine[Any, Any, T], seconds: float) -> T:
+async def _limited[T](coroutine: Coroutine[Any, Any, T], seconds: float) -> T:
     try:
         async with asyncio.timeout(seconds):
             return await coroutine

@@ -5,18 +5,15 @@ import inspect
 import sys
 from collections.abc import Callable, Coroutine, Generator
 from types import CoroutineType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from cluster.client.streams import Stream
 
-P = ParamSpec("P")
-Stream_co = TypeVar("Stream_co", bound=Stream, covariant=True)
 
-
-class Opening(Coroutine[Any, Any, Stream_co]):
+class Opening[StreamT: Stream](Coroutine[Any, Any, StreamT]):
     """A coroutine that opens a stream. `async with opening` means `async with await opening`."""
 
-    def __init__(self, coroutine: Coroutine[Any, Any, Stream_co]) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, StreamT]) -> None:
         self._coroutine = coroutine
 
     @property  # type: ignore[misc]
@@ -33,13 +30,13 @@ class Opening(Coroutine[Any, Any, Stream_co]):
     def close(self) -> None:
         self._coroutine.close()
 
-    def __await__(self) -> Generator[Any, None, Stream_co]:
+    def __await__(self) -> Generator[Any, None, StreamT]:
         return self._coroutine.__await__()
 
     def __getattr__(self, name: str) -> object:
         return getattr(self._coroutine, name)  # AnyIO and debuggers inspect a task's `cr_frame` and `cr_running`
 
-    async def __aenter__(self) -> Stream_co:
+    async def __aenter__(self) -> StreamT:
         self._stream = await self._coroutine
         return await self._stream.__aenter__()
 
@@ -47,10 +44,10 @@ class Opening(Coroutine[Any, Any, Stream_co]):
         await self._stream.__aexit__(*exception)
 
 
-def opening(method: Callable[P, Coroutine[Any, Any, Stream_co]]) -> Callable[P, Opening[Stream_co]]:
+def opening[**P, StreamT: Stream](method: Callable[P, Coroutine[Any, Any, StreamT]]) -> Callable[P, Opening[StreamT]]:
     """Make a coroutine method return an `Opening`. It remains a coroutine function for `inspect` and for mocks."""
 
-    def wrapper(*arguments: P.args, **keywords: P.kwargs) -> Opening[Stream_co]:
+    def wrapper(*arguments: P.args, **keywords: P.kwargs) -> Opening[StreamT]:
         return Opening(method(*arguments, **keywords))
 
     if sys.version_info >= (3, 12):

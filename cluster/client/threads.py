@@ -10,11 +10,9 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from cluster.client.notices import LOG
-
-T = TypeVar("T")
 
 CALLBACKS_MAX = 10_000
 """Maximum calls that wait behind one that does not return. Beyond that, the oldest are dropped and counted."""
@@ -22,7 +20,7 @@ CALLBACKS_MAX = 10_000
 _swap_task: Any = vars(asyncio.tasks).get("_swap_current_task") if sys.version_info >= (3, 14) else None
 
 
-async def in_thread(function: Callable[[], T]) -> T:
+async def in_thread[T](function: Callable[[], T]) -> T:
     """Like `asyncio.to_thread`, which fails once the main thread has returned and Python has shut down executors."""
     future: Future[T] = Future()
     context = contextvars.copy_context()

@@ -2,16 +2,14 @@
 
 from collections.abc import Callable, Iterator
 from functools import cache
-from typing import Any, TypeVar, get_args, get_origin
+from typing import Any, get_args, get_origin
 
 from msgspec.structs import asdict, fields, replace
 
 from cluster.config.base import File, Settings
 
-Section = TypeVar("Section", bound=Settings)
 
-
-def with_resolved_files(section: Section, resolve: Callable[[str], str | None]) -> Section:
+def with_resolved_files[Section: Settings](section: Section, resolve: Callable[[str], str | None]) -> Section:
     """Replace each path that is set in a section or its subsections by what `resolve` returns for it."""
 
     def resolved(value: Any) -> Any:

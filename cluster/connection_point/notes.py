@@ -4,8 +4,6 @@ A note is stored as a retained message that has expired, under the negated seque
 of its own in each store, and earlier releases open the file and delete the note.
 """
 
-from typing import TypeVar
-
 import msgspec
 
 from cluster.connection_point.journal import Recovered, RemoveRetained, SaveRetained
@@ -41,7 +39,6 @@ class OlderValues(msgspec.Struct, array_like=True, tag=2):
     sequences: list[int]
 
 
-Note = TypeVar("Note", WillNote, OlderValues)
 _decode = msgspec.msgpack.Decoder(WillNote | OlderValues).decode
 
 
@@ -57,6 +54,6 @@ def is_note(row: SaveRetained) -> bool:
     return row.sequence < 0
 
 
-def stored_notes(recovered: Recovered, kind: type[Note]) -> dict[PublicationId, Note]:
+def stored_notes[Note: (WillNote, OlderValues)](recovered: Recovered, kind: type[Note]) -> dict[PublicationId, Note]:
     notes = ((row, _decode(row.payload)) for row in filter(is_note, recovered.retained))
     return {(row.publisher, row.instance, -row.sequence): note for row, note in notes if type(note) is kind}

@@ -3,9 +3,6 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 TURN_S = 0.003
 
@@ -36,7 +33,7 @@ class Turn:
         self._until_s = 0.0
 
 
-async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
+async def in_turns[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Iterate over the items, letting other tasks run every TURN_S seconds."""
     turn = Turn()
     for item in items:

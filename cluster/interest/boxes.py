@@ -7,7 +7,7 @@ overlapping boxes. Each attribute has its own columns, which numpy compares with
 
 import math
 from array import array
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 from zlib import crc32
 
 import numpy as np
@@ -17,8 +17,6 @@ from cluster.language.covering import by_attribute
 from cluster.language.holds import holds
 from cluster.language.inputs import without_terms
 from cluster.language.normal import AnyAtom, Conjunction, Interval, OneOf
-
-T = TypeVar("T")
 
 _UNBOUNDED = (-math.inf, math.inf)
 _EXCLUDED = -(1 << 20)
@@ -72,7 +70,7 @@ class _Column:
         """The index of each row in the arrays."""
 
 
-class Boxes(Generic[T]):
+class Boxes[T]:
     """A set of boxes, each with an item. Adding or removing a box takes constant time, and a search linear time."""
 
     def __init__(self) -> None:

@@ -6,8 +6,6 @@ dropped. A filter is rejected as never true only for contradictions found here. 
 ones are found, such as `starts_with "a"` and `starts_with "b"`.
 """
 
-from typing import TypeVar
-
 from msgspec.structs import replace
 
 from cluster.language.holds import kinds_of, value_holds
@@ -27,7 +25,6 @@ from cluster.language.normal import (
 
 Atoms = tuple[AnyAtom, ...]
 _Value = bool | int | float | str
-_AnyInterval = TypeVar("_AnyInterval", Interval, StringInterval)
 _RANK = {bool: 0, int: 1, float: 1, str: 2}
 
 
@@ -150,7 +147,7 @@ def _written(
     return (*atoms, *shapes)
 
 
-def _intersection(one: _AnyInterval, other: _AnyInterval) -> _AnyInterval:
+def _intersection[AnyInterval: (Interval, StringInterval)](one: AnyInterval, other: AnyInterval) -> AnyInterval:
     low, low_open = one.low, one.low_open
     if other.low is not None:
         if low is None or other.low > low:

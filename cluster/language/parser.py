@@ -27,7 +27,7 @@ limited by `FilterLimits.depth`, so the parser never reaches Python's recursion 
 """
 
 from collections.abc import Callable
-from typing import Any, ClassVar, Generic, TypeVar, cast
+from typing import Any, ClassVar, cast
 
 from cluster.errors import FilterError
 from cluster.language import expression, patterns, tree
@@ -49,9 +49,6 @@ from cluster.language.limits import FilterLimits
 from cluster.language.tree import Predicate, Scalar
 from cluster.language.variables import ContextName, predicate_of
 
-Condition = TypeVar("Condition")
-Item = TypeVar("Item")
-
 BUILTINS = ("exists", "missing", "within", "near")
 TESTS = ("is", "not", "between", "in", *patterns.OPERATORS)
 """The tokens that can start a test after an attribute or value, such as `between`, `in` or `is`."""
@@ -63,7 +60,7 @@ _NO_VALUE = {
 }
 
 
-class Parser(Generic[Condition]):
+class Parser[Condition]:
     """A cursor over tokens, with the shared grammar. All methods raise FilterError with the position of the error."""
 
     connectives: ClassVar[dict[str, Any]] = {"and": AllOf, "or": AnyOf, "not": Negated, "is not true": NotTrue}
@@ -355,7 +352,7 @@ class Parser(Generic[Condition]):
         self.at += 1
         return word
 
-    def _list(self, parse: Callable[[], Item]) -> tuple[Item, ...]:
+    def _list[Item](self, parse: Callable[[], Item]) -> tuple[Item, ...]:
         self.expect("(")
         if self.tokens[self.at][KIND] == ")":
             follows_in = self.tokens[self.at - 2][KIND] == "in"
@@ -447,7 +444,7 @@ class Parser(Generic[Condition]):
         return self.tokens[self.at][POSITION]
 
 
-def built_at(position: int, build: Callable[..., Item], *fields: Any, **options: Any) -> Item:
+def built_at[Item](position: int, build: Callable[..., Item], *fields: Any, **options: Any) -> Item:
     """Call a validating constructor, and report its error at `position`."""
     try:
         return build(*fields, **options)

@@ -2,14 +2,12 @@
 
 import re
 from datetime import UTC, datetime
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from cluster.helpers.timestamps import iso_text
 from cluster.ngsi.errors import NgsiError
-
-T = TypeVar("T")
 
 NESTING_MAX: Final = 50
 PATHS_MAX: Final = 10
@@ -47,7 +45,7 @@ def check_value(value: object, what: str, *, unrestricted: bool = False, depth: 
             check_value(item, what, unrestricted=unrestricted, depth=depth + 1)
 
 
-def converted(value: Any, kind: type[T], what: str) -> T:
+def converted[T](value: Any, kind: type[T], what: str) -> T:
     """Convert decoded JSON to a typed structure. The error message names the field that does not fit."""
     try:
         return msgspec.convert(value, kind)

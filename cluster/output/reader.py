@@ -12,7 +12,7 @@ reloads the manifest and reads the same rows from the merged segment. Rows delet
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -23,8 +23,6 @@ from cluster.output.errors import OffsetsGoneError, OutputError
 from cluster.output.identity import log_ids
 from cluster.output.manifest import FOLDER, Lost, Manifest, Segment, newest, read_manifest, slot_folder, slots_in
 from cluster.output.schema import SCHEMA
-
-_Read = TypeVar("_Read")
 
 _ATTEMPTS = 5
 """Maximum number of attempts when files are replaced between listing and reading them."""
@@ -141,9 +139,9 @@ class Log:
         for found in self._resolve(segment, filter, read):
             yield from found
 
-    def _resolve(
-        self, segment: Segment, filter: pc.Expression | None, read: Callable[[Segment, pc.Expression | None], _Read]
-    ) -> list[_Read]:
+    def _resolve[Result](
+        self, segment: Segment, filter: pc.Expression | None, read: Callable[[Segment, pc.Expression | None], Result]
+    ) -> list[Result]:
         """Call `read` on the segment or, if its file is gone, on the segments that now contain its rows."""
         try:
             return [read(segment, filter)]

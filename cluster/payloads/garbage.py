@@ -3,13 +3,9 @@
 import gc
 from collections.abc import Callable
 from functools import wraps
-from typing import ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
-def without_collections(decode: Callable[P, T]) -> Callable[P, T]:
+def without_collections[**P, T](decode: Callable[P, T]) -> Callable[P, T]:
     """Decorate a function that decodes a client's input.
 
     1 MB of JSON can hold 500,000 lists. Scanning them while they are created takes four times as long as decoding.

@@ -6,7 +6,6 @@ The driver takes the list of files from the manifest, because the folder also co
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TypeVar
 
 from pyspark import StorageLevel
 from pyspark.sql import DataFrame
@@ -25,8 +24,6 @@ from cluster.spark.storage import SparkStorage
 ATTEMPTS = 5
 
 logger = logging.getLogger(source_name(__name__))
-
-_Result = TypeVar("_Result")
 
 
 def read_segments(storage: SparkStorage, segments: Sequence[Segment]) -> DataFrame:
@@ -77,7 +74,7 @@ def copied(rows: DataFrame) -> Iterator[None]:
             logger.warning("Spark may keep a copy of a batch until it restarts: %s", type(error).__name__)
 
 
-def replanning(log: Log, action: Callable[[], _Result]) -> _Result:
+def replanning[Result](log: Log, action: Callable[[], Result]) -> Result:
     """Call `action`, which reads the log, and call it again if it fails after a segment has left the manifest.
 
     Compaction and retention delete files under running queries. The manifest shows whether that can be the cause,

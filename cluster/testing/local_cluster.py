@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Coroutine
 from secrets import token_hex
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import msgspec
 
@@ -47,8 +47,6 @@ from cluster.testing.users import LocalUsers, local_users
 from cluster.users.document import encode
 
 TICK_S = 0.05
-
-T = TypeVar("T")
 
 
 class LocalCluster:
@@ -142,7 +140,7 @@ class LocalCluster:
         finally:
             self._thread.stop()
 
-    def run(self, call: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, call: Coroutine[Any, Any, T]) -> T:
         """Complete a call to a cluster in a `with` block: `cluster.run(cluster.admin.scale(matchers=2))`."""
         if self._thread is None:
             call.close()

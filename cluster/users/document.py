@@ -16,7 +16,7 @@ import re
 import stat
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal, TypeVar
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import Meta
@@ -42,7 +42,6 @@ LISTED: Final = "-"
 
 Positive = Annotated[int, Meta(ge=1)]
 Value = bool | int | float | str | None
-Section = TypeVar("Section", Tokens, Hook)
 
 
 class Limits(Settings, frozen=True, omit_defaults=True):
@@ -298,7 +297,7 @@ def users_from(text: bytes, source: str, folder: Path, named: NamedFiles | None 
     return UsersDocument(roles, users, tokens, hook, file.certificates)
 
 
-def _with_file(
+def _with_file[Section: (Tokens, Hook)](
     settings: Section,
     place: tuple[str, str],
     owner: str,
@@ -335,7 +334,9 @@ def _with_file(
     return msgspec.structs.replace(settings, **{key: text})
 
 
-def _check(settings: Section, check: Callable[[Section], object], lines: Lines, section: str) -> None:
+def _check[Section: (Tokens, Hook)](
+    settings: Section, check: Callable[[Section], object], lines: Lines, section: str
+) -> None:
     try:
         check(settings)
     except ConfigError as error:

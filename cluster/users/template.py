@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -63,7 +63,6 @@ _PLACEHOLDER: Final = re.compile(
 )
 _STRING: Final = re.compile(r"""(\blower\s*\([\s(]*)?("(?:[^"\\]|\\.)*"|(?:'[^']*')+|`[^`]*`)""", re.IGNORECASE)
 
-T = TypeVar("T")
 AttributeValue = str | int | float
 Attributes = Mapping[str, AttributeValue]
 NO_ATTRIBUTES: Final[Attributes] = {}
@@ -194,7 +193,7 @@ def _against(attribute: str, is_negated: bool) -> Tree:
     return Or(either) if is_negated else And(either)
 
 
-def filled_value(value: T, user: str, client: str, attributes: Attributes) -> T | AttributeValue:
+def filled_value[T](value: T, user: str, client: str, attributes: Attributes) -> T | AttributeValue:
     """Replace the placeholders in a value. A string that is only an attribute's placeholder may become a number."""
     if not isinstance(value, str):
         return value

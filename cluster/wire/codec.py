@@ -5,15 +5,12 @@ rest: rejecting a megabyte of empty maps takes 40 microseconds. Bad input only e
 """
 
 import struct
-from typing import TypeVar
 
 import msgspec
 
 from cluster.errors import CodecError
 from cluster.messages import AnyMessage, Message
 from cluster.wire.frames import ClientFrame, Frame, ServerFrame
-
-T = TypeVar("T")
 
 ALPN = "kittiwake"
 """The ALPN protocol name, which stops browsers from being tricked into connecting to this port."""
@@ -51,7 +48,7 @@ def decode_message(body: bytes | memoryview) -> AnyMessage:
     return decode(_messages, body)
 
 
-def decode(decoder: msgspec.msgpack.Decoder[T], body: bytes | memoryview) -> T:
+def decode[T](decoder: msgspec.msgpack.Decoder[T], body: bytes | memoryview) -> T:
     """Run a typed decoder, converting every decoding failure to CodecError."""
     try:
         return decoder.decode(body)

@@ -1,12 +1,9 @@
 """Hashes a publication's identity to its *draw*, which selects the same receiver when it is retransmitted."""
 
 from hashlib import blake2b
-from typing import TypeVar
 
 from cluster.messages import Run
 from cluster.wire.columns import Column
-
-Bits = TypeVar("Bits", int, Column)
 
 _MASK = (1 << 64) - 1
 
@@ -21,7 +18,7 @@ def seed_of(run: Run) -> int:
     return int.from_bytes(blake2b(f"{run.instance} {run.publisher}".encode(), digest_size=8).digest())
 
 
-def mixed(number: Bits) -> Bits:
+def mixed[Bits: (int, Column)](number: Bits) -> Bits:
     """Hash a 64-bit number with the SplitMix64 finaliser."""
     number = (number ^ number >> 30) * 0xBF58476D1CE4E5B9 & _MASK
     number = (number ^ number >> 27) * 0x94D049BB133111EB & _MASK

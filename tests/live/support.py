@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from actors.launch import Broker
 from cluster.config import Transitions
@@ -75,9 +75,6 @@ def settings_for(cluster, store_url):
     }
 
 
-T = TypeVar("T")
-
-
 def boards() -> Iterator[tuple[str, str]]:
     """Yield (where, expression) for each query of a panel and each annotation."""
     for path in render.prometheus_boards():
@@ -97,7 +94,7 @@ def has_data(series: list[Series]) -> bool:
     return any(not math.isnan(value) for one in series for value in one.values)
 
 
-async def until(condition: Callable[[], T], what: str) -> T:
+async def until[T](condition: Callable[[], T], what: str) -> T:
     """Poll Prometheus until `condition` returns a true value, and return it; fail with `what` after WAIT_LIMIT_S."""
     deadline = time.monotonic() + WAIT_LIMIT_S
     while True:

@@ -2,16 +2,13 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar
 
 from cluster import connect
 from cluster.config import ClientLimits, Flow, MqttSettings
 from tests.support.brokers.shells import sockets
 
-Result = TypeVar("Result")
 
-
-def with_broker(work: Callable[[tuple[str, int]], Result]) -> Result:
+def with_broker[Result](work: Callable[[tuple[str, int]], Result]) -> Result:
     """Call `work` with the address of a new cluster's MQTT port."""
 
     async def serve() -> Result:

@@ -5,7 +5,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Collection, Hashable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from actors.web.conditions import ConditionAlarms
 from actors.web.console.access import Caller, Unavailable
@@ -18,9 +18,6 @@ VIEWS_MAX = 200
 log = logging.getLogger("kittiwake.web")
 
 
-T = TypeVar("T")
-
-
 class SharedAnswers:
     """Coalesces identical requests, and briefly caches their result or error."""
 
@@ -28,7 +25,7 @@ class SharedAnswers:
         self._answers: dict[Hashable, asyncio.Future[Any]] = {}
         self._pending: set[asyncio.Future[Any]] = set()
 
-    async def get(self, key: Hashable, ask: Callable[[], Awaitable[T]], keep_s: float) -> T:
+    async def get[T](self, key: Hashable, ask: Callable[[], Awaitable[T]], keep_s: float) -> T:
         """Call `ask`, and cache its result under `key` for `keep_s` seconds. Concurrent callers share one call."""
 
         def expire(done: asyncio.Future[T]) -> None:

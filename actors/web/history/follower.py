@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -47,7 +47,6 @@ if TYPE_CHECKING:
 
     from cluster.output.reader import Log
 
-T = TypeVar("T")
 log = logging.getLogger("kittiwake")
 
 POLL_S = 1.0
@@ -169,7 +168,7 @@ class History:
         permission = await self.permission()
         return permission is not None and self._path(permission).exists()
 
-    async def _read(self, query: Callable[[HistoryIndex], T]) -> T | None:
+    async def _read[T](self, query: Callable[[HistoryIndex], T]) -> T | None:
         permission = await self.permission()
         if permission is None or not (path := self._path(permission)).exists():
             return None
@@ -336,7 +335,7 @@ class History:
             log.warning("the web page's history %s", text)
 
 
-def _run(path: Path, query: Callable[[HistoryIndex], T], after_ms: int | None = None) -> T:
+def _run[T](path: Path, query: Callable[[HistoryIndex], T], after_ms: int | None = None) -> T:
     with transaction(path, after_ms=after_ms) as index:
         return query(index)
 

@@ -4,7 +4,7 @@ import contextlib
 import sqlite3
 from collections import Counter
 from collections.abc import AsyncIterator
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 from aiohttp import web
@@ -40,9 +40,6 @@ class TrackRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 
 class ChartRequest(TrackRequest, frozen=True, kw_only=True):
     quantity: str
-
-
-R = TypeVar("R", bound=TrackRequest)
 
 
 def history_of(site: Site, visitor: Visitor) -> History:
@@ -99,7 +96,7 @@ class ChartRoutes:
             return asked, await self._history.chart(*query), await self._history.changes(*query)
 
     @contextlib.asynccontextmanager
-    async def _admitted(self, request: web.Request, kind: type[R]) -> AsyncIterator[R]:
+    async def _admitted[R: TrackRequest](self, request: web.Request, kind: type[R]) -> AsyncIterator[R]:
         """Parse a request, and count it as waiting. Raises the HTTP error for a request that cannot be answered."""
         try:
             asked = msgspec.convert(dict(request.query), kind, strict=False)

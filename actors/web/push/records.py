@@ -8,7 +8,7 @@ import hmac
 import secrets
 import zlib
 from collections.abc import Callable
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -94,7 +94,6 @@ class PushedAlarm(msgspec.Struct):
         return self.states[phone.place] if is_listed else NOT_CHOSEN
 
 
-Record = TypeVar("Record", Phone, PushedAlarm)
 _RECORD_KINDS: Final = {Phone: "phone", PushedAlarm: "pushed"}
 
 
@@ -117,7 +116,7 @@ class PushRecords:
     def digest(self, text: str) -> str:
         return hmac.digest(self._secret, text.encode(), "sha256").hex()[:20]
 
-    async def load(self, kind: type[Record]) -> list[Record]:
+    async def load[Record: (Phone, PushedAlarm)](self, kind: type[Record]) -> list[Record]:
         """Return the records of a kind, oldest first."""
         records = []
         async for data in in_turns((await self._store.load(_RECORD_KINDS[kind], bytes, LOAD_S)).values()):

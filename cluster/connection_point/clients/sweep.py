@@ -6,9 +6,7 @@ Visiting 10,000 connections at once would stall publications for 10 to 50 ms. Vi
 
 from collections.abc import Iterator, Mapping
 from itertools import filterfalse
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 PASS_MS: Final = 1000
 BATCH_MIN: Final = 64
@@ -18,7 +16,7 @@ REST_MS: Final = (REST_PASSES + 2) * PASS_MS
 """The longest time for which an idle connection or session may go without its periodic check."""
 
 
-class Sweep(Generic[T]):
+class Sweep[T]:
     """Iterates over a table in batches, one per tick, completing a pass within `pass_ms`. The table may change."""
 
     def __init__(self, table: Mapping[int, T], pass_ms: int = PASS_MS) -> None:

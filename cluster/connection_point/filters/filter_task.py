@@ -4,7 +4,7 @@
 """
 
 import copy
-from typing import Generic, NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -136,10 +136,9 @@ class DefinitionTask(NamedTuple):
 
 
 Task = FilterTask | TreeTask | DefinitionTask
-Result = TypeVar("Result", ParsedSubscription, NormalisedTree, ParsedDefinition)
 
 
-class FilterJob(Generic[Result]):
+class FilterJob[Result: (ParsedSubscription, NormalisedTree, ParsedDefinition)]:
     """A filter task with its cached result."""
 
     __slots__ = ("_is_counted", "needs_worker", "result", "task")

@@ -6,7 +6,6 @@ They belong to the durable session, so they survive a crash and move with it. `c
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -24,8 +23,6 @@ from cluster.helpers import fast_paths
 from cluster.mqtt.plain_reading import MANY_PUBACKS
 from cluster.wire.frames import BeginSession, Done, KeepIdentifiers, KeptIdentifiers, PublishAgain, Refused
 from cluster.wire.mqtt_state import IDENTIFIERS, MqttState, ReceivedMessage, SentRange, login_time_of
-
-Stored = TypeVar("Stored")
 
 
 def unhindered_session(connection: Connection) -> DurableSession | None:
@@ -206,7 +203,7 @@ class MqttSessions:
             self._out.write(connection.session, Done(request))
 
 
-def _update(stored: dict[int, Stored], changes: Mapping[int, Stored | None]) -> None:
+def _update[Stored](stored: dict[int, Stored], changes: Mapping[int, Stored | None]) -> None:
     for packet_id, one in changes.items():
         if one is None:  # the packet identifier is free again
             stored.pop(packet_id, None)

@@ -2,7 +2,7 @@
 
 from collections import deque
 from dataclasses import dataclass, field
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
@@ -125,11 +125,8 @@ class _Session(Protocol):
     def subscriptions(self) -> _Subscriptions: ...
 
 
-SessionT = TypeVar("SessionT", bound=_Session)
-
-
 @dataclass(slots=True, eq=False)
-class RuleSubscription(Generic[SessionT]):
+class RuleSubscription[SessionT: _Session]:
     session: SessionT
     number: int
     filter: str

@@ -18,7 +18,6 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import reduce
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 import pyarrow as pa
@@ -43,7 +42,6 @@ COLUMNS = ("time_accepted", "subscriptions", "clients", "nulls", *MAPS)
 SUM_COLUMNS = ("kind", "name", "publications", "matches")
 CLIENT_BITS = 20
 """A subscription id is the client number shifted left by this many bits, plus the client's subscription number."""
-_Value = TypeVar("_Value")
 PARTS = 10  # the number of quantile ranges per attribute
 
 
@@ -336,7 +334,7 @@ def _estimated_bytes() -> Column:
     return reduce(lambda left, right: left + right, [*names, texts, plain])
 
 
-def weighted_quantile(spread: Sequence[tuple[_Value, int]], share: float) -> _Value:
+def weighted_quantile[Value](spread: Sequence[tuple[Value, int]], share: float) -> Value:
     """Return a quantile of sorted (value, publications) pairs."""
     remaining = share * sum(publications for _, publications in spread)
     for value, publications in spread:

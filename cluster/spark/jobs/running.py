@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from py4j.protocol import Py4JError
@@ -29,7 +29,6 @@ from cluster.spark.session import is_connect
 from cluster.spark.storage import spark_path
 
 Show = Callable[[str], None]
-_Result = TypeVar("_Result")
 
 JOBS: dict[str, ModuleType] = {
     "store": store,
@@ -68,7 +67,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         frame = spark.read.format(self.format).options(**self.options).load(self.path)
         return frame if columns is None else _selected(frame, columns)
 
-    def replanning(self, job: Callable[[], _Result]) -> _Result:
+    def replanning[Result](self, job: Callable[[], Result]) -> Result:
         """Run a batch job that reads this input, and run it again if compaction deletes a file under it."""
         return replanning(open_log(self.path), job) if self.format == "kittiwake" else job()
 

@@ -11,7 +11,7 @@ import ssl
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -20,7 +20,6 @@ from cluster.wire import frames
 from cluster.wire.codec import FrameReader, FrameTooLargeError, decode_client_frame, encode_frame
 from tests.support.waiting import deadline
 
-F = TypeVar("F", bound=frames.Frame)
 encode = msgspec.msgpack.encode
 
 
@@ -160,7 +159,7 @@ class BrokerLink(asyncio.Transport):
         """Simulate a network failure: drop the connection and any data in flight."""
         self._lose(ConnectionResetError("cut"))
 
-    def of(self, kind: type[F]) -> list[F]:
+    def of[F: frames.Frame](self, kind: type[F]) -> list[F]:
         """Return the frames of this type received so far."""
         return [frame for frame in self.frames if isinstance(frame, kind)]
 

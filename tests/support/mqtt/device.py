@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import ssl
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import (
@@ -21,8 +21,6 @@ from cluster.mqtt.packets import (
 from cluster.mqtt.reader import PacketReader
 from cluster.mqtt.reasons import Reason
 from tests.support.waiting import deadline
-
-P = TypeVar("P")
 
 
 class Device:
@@ -51,7 +49,7 @@ class Device:
         """Send the packets in a single write."""
         self._writer.write(b"".join(encode(packet, self.version) for packet in packets))
 
-    async def get(self, kind: type[P]) -> P:
+    async def get[P](self, kind: type[P]) -> P:
         """Wait for the next packet of this type. Other packets stay buffered in `came`."""
         async with deadline():
             while True:

@@ -16,7 +16,7 @@ import random
 import secrets
 import time
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -40,7 +40,6 @@ FIRST_INSTANCE: Final = 3 << 61
 """A connection point deletes the retained results of removed conditions, and reads a condition's version from the
 publisher instance (`generation_of`). No condition reaches the version of these instances."""
 
-T = TypeVar("T")
 RecordId = tuple[int, int]
 """The instance and the sequence number of a record's publication."""
 
@@ -60,7 +59,7 @@ class RecordStore:
         self._instance, self._sequence = FIRST_INSTANCE + secrets.randbits(61), 1
         self._key = b""
 
-    async def load(self, what: str, kind: type[T], timeout_s: float | None = None) -> dict[RecordId, T]:
+    async def load[T](self, what: str, kind: type[T], timeout_s: float | None = None) -> dict[RecordId, T]:
         name = f"{what}-{secrets.token_hex(4)}"
         try:
             async with asyncio.timeout(timeout_s or LOAD_S), internal_client(self._config, name) as client:

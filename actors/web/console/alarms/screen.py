@@ -12,7 +12,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -56,7 +56,6 @@ STATE_NOTES: Final = {
     "unavailable": "The cluster does not answer, so the alarms may be out of date.",
 }
 
-T = TypeVar("T")
 Note = Annotated[str, msgspec.Meta(max_length=500)]
 Activation = tuple[Name, int, float]  # accepted in place of an id; see `AlarmResult.activation`
 
@@ -158,7 +157,7 @@ class AlarmsScreen:
 
     # Alarms ------------------------------------------------------------------------------------------------------
 
-    def _cached(self, ask: Callable[[Caller, Any], Awaitable[T]]) -> Callable[[Caller, Any], Awaitable[T]]:
+    def _cached[T](self, ask: Callable[[Caller, Any], Awaitable[T]]) -> Callable[[Caller, Any], Awaitable[T]]:
         return lambda caller, body: self._watch.answers.get(
             (repr(body), caller.scope, self._changes.count), lambda: ask(caller, body), ALARMS_FRESH_S
         )

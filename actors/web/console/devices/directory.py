@@ -14,7 +14,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import Executor
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -34,7 +34,6 @@ from cluster.payloads.presets import HOST_STATE, LOCATION_OR_WILL
 from cluster.readings.reading import ReadingColumns
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
-T = TypeVar("T")
 log = logging.getLogger("kittiwake.web")
 
 FORMAT: Final = 2
@@ -115,16 +114,16 @@ class Directory:
         if self._updating is not None:
             self._updating.cancel()
 
-    async def read(self, query: Callable[[DeviceIndex], T]) -> T:
+    async def read[T](self, query: Callable[[DeviceIndex], T]) -> T:
         """Run a query on the index. Raises OSError."""
         async with self._reading:
             return await asyncio.to_thread(self._run, query)
 
-    async def write(self, change: Callable[[DeviceIndex], T]) -> T:
+    async def write[T](self, change: Callable[[DeviceIndex], T]) -> T:
         """Change the index. Raises OSError."""
         return await asyncio.get_running_loop().run_in_executor(self._writer, lambda: self._run(change, writes=True))
 
-    def _run(self, work: Callable[[DeviceIndex], T], *, writes: bool = False) -> T:
+    def _run[T](self, work: Callable[[DeviceIndex], T], *, writes: bool = False) -> T:
         try:
             with transaction(self._path, writes=writes) as index:
                 return work(index)
