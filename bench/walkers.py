@@ -72,7 +72,7 @@ class Walker:
         return [f"near(lat, lon, {lat}, {lon}, {RADIUS}) and kind == {kind}" for kind in range(self._count)]
 
     async def _update_to(self, filters: list[str]) -> None:
-        await asyncio.gather(*map(Subscription.update, self.subscriptions, filters))
+        await asyncio.gather(*map(Subscription.update, self.subscriptions, filters, strict=True))
 
     async def resubscribe(self) -> int:
         closing = asyncio.gather(*(one.close() for one in self.subscriptions))

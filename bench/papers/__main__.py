@@ -44,7 +44,7 @@ def main(arguments: list[str] | None = None) -> int:
         table = [list(rows[0]), *([str(value) for value in row.values()] for row in rows)]
         widths = [max(map(len, column)) for column in zip(*table, strict=True)]
         for line in table:
-            print("  ".join(map(str.rjust, line, widths)))
+            print("  ".join(map(str.rjust, line, widths, strict=True)))
     if not all(row["equal"] for row in rows):
         print("the results differ: see the column `equal`", file=sys.stderr)
         return 1

@@ -107,7 +107,9 @@ def _client_columns(result: Result, clients: list[int]) -> tuple[bytes, bytes, b
     notifications = pack(UINT32, count_by_client.values())
     fan_out = unpack(UINT32, result.notifications)  # the number of clients of each publication
     # Like `clients`, these three lists have an item per notification.
-    publication_of = list(chain.from_iterable(map(repeat, range(len(fan_out)), fan_out)))  # [2, 1] gives [0, 0, 1]
+    publication_of = list(
+        chain.from_iterable(map(repeat, range(len(fan_out)), fan_out, strict=True))
+    )  # [2, 1] gives [0, 0, 1]
     matches_of = unpack(UINT32, result.matches)
     numbers_of = cut(result.numbers, [4 * count for count in matches_of])
     order = sorted(range(len(clients)), key=clients.__getitem__)  # stable, so each client keeps the batch's order

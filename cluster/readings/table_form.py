@@ -136,7 +136,9 @@ def detect_form(text: str, encoding: str, options: TableOptions, source: str) ->
         raise ReadingsError(f"{source}: empty; the first row of a CSV file names the attributes")
     if not options.keep_totals:
         batches = without_totals([RowBatch([row.cells for row in head], [row.line for row in head])], head[0].line)
-        head = [row for batch in batches if not batch.is_summary for row in map(Row, batch.lines, batch.rows)]
+        head = [
+            row for batch in batches if not batch.is_summary for row in map(Row, batch.lines, batch.rows, strict=True)
+        ]
     if separator == " ":
         _name_clock([row for _, row in head])
     header_at, data_at = _find_header(head, separator, options, source)

@@ -41,7 +41,7 @@ def group_moves(before: bytes, after: bytes) -> tuple[GroupMove, ...]:
         must_move = (former != table).all(axis=0) & (tables[:index] != table).all(axis=0)
         groups = np.flatnonzero(must_move)
         sources = former[index % len(former)]  # fills each new copy from a different source
-        moves += map(GroupMove, groups.tolist(), sources[groups].tolist(), table[groups].tolist())
+        moves += map(GroupMove, groups.tolist(), sources[groups].tolist(), table[groups].tolist(), strict=True)
     return tuple(sorted(moves))
 
 

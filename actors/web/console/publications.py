@@ -120,7 +120,7 @@ async def _read(log: Log, slot: int, offsets: range) -> list[SeenPublication]:
         publishers, sequences = table["publisher"].to_pylist(), table["sequence"].to_pylist()
         rows = [(slot, offset) for offset in table["offset"].to_pylist()]
         times = microseconds_in(table, "time_accepted")
-        publications = map(SeenPublication, attributes_in(table), publishers, sequences, times, rows)
+        publications = map(SeenPublication, attributes_in(table), publishers, sequences, times, rows, strict=True)
         page += [one async for one in in_turns(publications)]
     return page
 

@@ -76,7 +76,7 @@ def _pack_slices(table: Any, packer: AttributePacker) -> Iterator[Iterator[bytes
         checked = [_checked(values_of(column[start : start + step]), limits.string_bytes) for _, column in named]
         columns, sizes = zip(*checked, strict=True)
         if fast_paths.ENABLED and row_class and names_bytes + sum(sizes) <= limits.publication_bytes:
-            yield map(encode, map(row_class, *columns))
+            yield map(encode, map(row_class, *columns, strict=True))
         else:
             yield (packer.pack(dict(zip(names, row, strict=True))) for row in zip(*columns, strict=True))
 

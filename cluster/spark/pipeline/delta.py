@@ -437,7 +437,7 @@ def _list_files(delta: DeltaTable, columns: Columns) -> list[DataFile]:
     times_us, serials = map(ranges, _statistics_columns(columns))
     if BATCH in columns:  # other programs round the maximum down to milliseconds
         times_us = [(low, min(high + 999, _UNBOUNDED[1])) for low, high in times_us]
-    return list(map(DataFile, paths, *numbers, times_us, serials))
+    return list(map(DataFile, paths, *numbers, times_us, serials, strict=True))
 
 
 def _range_and_nulls(footer: pq.FileMetaData, column: int) -> tuple[tuple[int, int], int]:

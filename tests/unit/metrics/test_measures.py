@@ -141,7 +141,7 @@ def test_many_values_at_once_count_as_one_by_one() -> None:
         for value, count in zip(values, counts, strict=True):
             singly[bisect_left((1, 5, 70, 900), value)] += count
         assert at_once.counts == singly
-        assert at_once.state == [*singly, sum(map(int.__mul__, values, counts))]
+        assert at_once.state == [*singly, sum(map(int.__mul__, values, counts, strict=True))]
 
 
 def test_a_value_at_a_bound_is_below_it_as_in_prometheus() -> None:
