@@ -1,7 +1,7 @@
 """The Ray actor of the coordinator. One instance is active, and others may be on standby.
 
 The launcher creates and starts the first instance, which creates the standby. The standby preloads its modules and
-waits to be elected (`actors/supervision/succession.py`). Without a standby, recovery waits several seconds for Ray to
+waits to be elected (`actors/broker/supervision/succession.py`). Without a standby, recovery waits several seconds for Ray to
 restart the actor.
 
     without `store.url`   a standby runs on the same machine if `ray.spares` is above 0, and takes over the same port
@@ -21,12 +21,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import ray
 
-from actors.process.logs import start_logging
-from actors.process.release import RELEASE, check_release
-from actors.slice_actor import SliceActor
-from actors.storage.lease import Candidate
-from actors.supervision.lock_succession import LockSuccession
-from actors.supervision.processes import (
+from actors.broker.process.logs import start_logging
+from actors.broker.process.release import RELEASE, check_release
+from actors.broker.storage.lease import Candidate
+from actors.broker.supervision.lock_succession import LockSuccession
+from actors.broker.supervision.processes import (
     actor_class,
     actor_options,
     leave,
@@ -35,14 +34,15 @@ from actors.supervision.processes import (
     nodes_alive,
     prepare_process,
 )
-from actors.supervision.standby import NAMES
-from actors.supervision.succession import Succession
+from actors.broker.supervision.standby import NAMES
+from actors.broker.supervision.succession import Succession
+from actors.slice_actor import SliceActor
 from cluster.config import Config, config_from
 from cluster.errors import KittiwakeError
 from cluster.helpers.installation import import_own
 
 if TYPE_CHECKING:
-    from actors.supervision.active_coordinator import ActiveCoordinator
+    from actors.broker.supervision.active_coordinator import ActiveCoordinator
 
 RESUME_S = 1.0
 """How long a coordinator waits before exiting when it has failed to take over.
@@ -74,7 +74,7 @@ def coordinator_arguments(config: bytes, *others: object) -> tuple[object, ...]:
 def _succession_for(config: Config, secret: bytes, own: Candidate) -> Succession:
     if config.store.url is None:
         return LockSuccession(config, secret, own, nodes_alive)
-    from actors.supervision.lease_succession import LeaseSuccession
+    from actors.broker.supervision.lease_succession import LeaseSuccession
 
     return LeaseSuccession(config, secret, own, leave)
 
@@ -182,7 +182,7 @@ class CoordinatorActor:
         """Load everything that a takeover needs."""
         *_, policy = self._arguments
         for module in ("active_coordinator", *(["autoscaling"] if policy else [])):
-            await asyncio.to_thread(import_own, f"actors.supervision.{module}")
+            await asyncio.to_thread(import_own, f"actors.broker.supervision.{module}")
         prepare_process(carries_data=False)
         self._waits.set()
 
@@ -194,7 +194,7 @@ class CoordinatorActor:
         first: Sequence[tuple[str, Any]] = (),
         awaited: Sequence[str] | None = None,
     ) -> tuple[str, int]:
-        from actors.supervision.active_coordinator import ActiveCoordinator
+        from actors.broker.supervision.active_coordinator import ActiveCoordinator
 
         prepare_process(carries_data=False)
         config, secret, host, own, policy = self._arguments

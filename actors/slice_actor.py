@@ -17,30 +17,30 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from actors.process.logs import start_logging, write_summaries
-from actors.process.release import RELEASE, check_release
-from actors.supervision.processes import leave, node_address, prepare_process
+from actors.broker.process.logs import start_logging, write_summaries
+from actors.broker.process.release import RELEASE, check_release
+from actors.broker.supervision.processes import leave, node_address, prepare_process
 from cluster.config import Config, config_from
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.installation import import_own
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer
 
 if TYPE_CHECKING:
-    from actors.runtime.host import SliceHost
-    from actors.supervision.path_checks import PathChecker
+    from actors.broker.runtime.host import SliceHost
+    from actors.broker.supervision.path_checks import PathChecker
 
 log = logging.getLogger("kittiwake")
 
 
 def _load_shell() -> None:
-    import_own("actors.runtime.host")
+    import_own("actors.broker.runtime.host")
     importlib.import_module("numpy.ma")  # np.unique would import it on first use, stalling for 20 to 50 ms
 
 
 def _load_connection_point() -> None:
     import_own("cluster.connection_point.machine")
-    import_own("actors.runtime.authenticating")
-    import_own("actors.runtime.confirming")
+    import_own("actors.broker.runtime.authenticating")
+    import_own("actors.broker.runtime.confirming")
 
 
 def _load_matcher() -> None:
@@ -49,21 +49,21 @@ def _load_matcher() -> None:
 
 
 def _load_output() -> None:
-    import_own("actors.storage.output_writer")  # needs pyarrow
+    import_own("actors.broker.storage.output_writer")  # needs pyarrow
 
 
 def _check_machine(config: Config) -> None:
     """Raise KittiwakeError if this machine lacks a certificate or token that a slice needs, or access to the store."""
-    from actors.runtime.file_watch import slice_files
-    from actors.storage.shared_store import open_store
+    from actors.broker.runtime.file_watch import slice_files
+    from actors.broker.storage.shared_store import open_store
 
     for files in slice_files(config):
         if error := files.error():
             raise ConfigError(error)
     with open_store(config):
-        import_own("actors.storage.postgres_sessions")
+        import_own("actors.broker.storage.postgres_sessions")
     if config.output.path is not None:
-        from actors.storage.output_storage import open_storage
+        from actors.broker.storage.output_storage import open_storage
 
         open_storage(config).close()  # loads the code for its location, and sends no request
 
@@ -87,7 +87,7 @@ class SliceActor:
 
     @cached_property
     def _host(self) -> SliceHost:
-        from actors.runtime.host import SliceHost
+        from actors.broker.runtime.host import SliceHost
 
         return SliceHost()
 
@@ -133,7 +133,7 @@ class SliceActor:
 
     def _failed(self, peer: Peer, incarnation: int, error: BaseException) -> None:
         """End the process, unless the slice has only been replaced, and others still run here."""
-        from actors.runtime.following import ReplacedError
+        from actors.broker.runtime.following import ReplacedError
 
         if isinstance(error, ReplacedError):
             log.warning("%s has stopped by itself: %s", peer, error)
@@ -187,7 +187,7 @@ class SliceActor:
 
     async def check(self, config: bytes, step: str, *arguments: object) -> object:
         """Call the method of `PathChecker` with the name `step`."""
-        from actors.supervision.path_checks import PathChecker
+        from actors.broker.supervision.path_checks import PathChecker
 
         self._checker = self._checker or PathChecker(config_from(msgspec.json.decode(config)))
         return await getattr(self._checker, step)(*arguments)

@@ -1,4 +1,4 @@
-"""Decides how many processes (slices) each broker layer needs. `actors/supervision/autoscaling.py` runs it live.
+"""Decides how many processes (slices) each broker layer needs. `actors/broker/supervision/autoscaling.py` runs it live.
 
 policy            the sections and keys of a scaling policy
 policy_file       loads a policy from YAML

@@ -25,7 +25,7 @@ from typing import Any, cast
 import aiohttp
 import numpy as np
 
-from actors.edge.broker import single_process_broker
+from actors.broker.edge.broker import single_process_broker
 from actors.web.child import web_child
 from actors.web.console.key import new_key
 from bench.common.environment import environment

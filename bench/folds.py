@@ -32,8 +32,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from actors.storage.dead_letter_files import DeadLetters
-from actors.storage.session_store import SessionStore
+from actors.broker.storage.dead_letter_files import DeadLetters
+from actors.broker.storage.session_store import SessionStore
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show

@@ -33,8 +33,8 @@ from typing import Any
 
 import msgspec
 
-from actors.listener.open_files import allow_open_files
-from actors.storage.users_file import write_users
+from actors.broker.listener.open_files import allow_open_files
+from actors.broker.storage.users_file import write_users
 from bench.common.brokers import LOSSLESS_MOSQUITTO, RunningBroker, command_of, other_broker, own_broker
 from bench.common.certificates import certificates, device_context
 from bench.common.process import processor_s, run

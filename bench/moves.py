@@ -35,8 +35,8 @@ from typing import Any
 
 import msgspec
 
-from actors.listener.open_files import allow_open_files
-from actors.storage.users_file import write_users
+from actors.broker.listener.open_files import allow_open_files
+from actors.broker.storage.users_file import write_users
 from bench.common.brokers import KITTIWAKE, THIS_CHECKOUT, RunningBroker, inside, own_broker
 from bench.common.certificates import certificates, device_context
 from bench.common.environment import environment

@@ -21,7 +21,7 @@ from typing import Any
 
 from aiohttp import web
 
-from actors.clients.service_login import local_client
+from actors.broker.clients.service_login import local_client
 from actors.launch import launch
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone

@@ -25,7 +25,7 @@ from typing import Any
 
 import aiohttp
 
-from actors.listener.open_files import allow_open_files
+from actors.broker.listener.open_files import allow_open_files
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show

@@ -26,8 +26,8 @@ from typing import Any
 import numpy as np
 import shapely
 
-from actors.clients.admin_client import admin_of
-from actors.startup.run_files import run_file_in
+from actors.broker.clients.admin_client import admin_of
+from actors.broker.startup.run_files import run_file_in
 from bench.common.brokers import command_process
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from actors.broker.process.logs import stop_logging
 from actors.launch import prepare_environment
-from actors.process.logs import stop_logging
 from bench.common import environment
 from bench.common.servers import PostgresServer, s3_server
 from tests.support.home import enter_scratch_home

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from actors.runtime.node import resident_bytes
+from actors.broker.runtime.node import resident_bytes
 from cluster.config import Config
 from cluster.messages import (
     COORDINATOR_PEER,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from actors.startup.run_files import links
+from actors.broker.startup.run_files import links
 from cluster.config import Config
 from tests.support.manual import ROOT
 

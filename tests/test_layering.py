@@ -472,17 +472,23 @@ def test_the_map_shows_who_imports_from_whom() -> None:
     [
         (
             "actors.slice_actor",
-            {"pyarrow", "numba", "autoscaler", "actors.supervision.active_coordinator", "cluster.matcher.machine"},
+            {
+                "pyarrow",
+                "numba",
+                "autoscaler",
+                "actors.broker.supervision.active_coordinator",
+                "cluster.matcher.machine",
+            },
         ),
-        ("actors.supervision.active_coordinator", {"pyarrow", "numba", "cluster.matcher.machine"}),
+        ("actors.broker.supervision.active_coordinator", {"pyarrow", "numba", "cluster.matcher.machine"}),
         (
             "actors.coordinator_actor",
             {
                 "pyarrow",
                 "numba",
                 "autoscaler",
-                "actors.supervision.active_coordinator",
-                "actors.runtime.shell",
+                "actors.broker.supervision.active_coordinator",
+                "actors.broker.runtime.shell",
                 "numpy",
             },
         ),

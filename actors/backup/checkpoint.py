@@ -3,11 +3,11 @@
 from pathlib import Path
 
 from actors.backup.rollback import check_stopped
-from actors.startup.run_record import launch_lock
-from actors.storage.session_store import empty_log, session_files
-from actors.storage.shared_store import open_store
-from actors.storage.start_check import check_copies, database_records
-from actors.storage.store_import import copy_of, while_stopped
+from actors.broker.startup.run_record import launch_lock
+from actors.broker.storage.session_store import empty_log, session_files
+from actors.broker.storage.shared_store import open_store
+from actors.broker.storage.start_check import check_copies, database_records
+from actors.broker.storage.store_import import copy_of, while_stopped
 from cluster.config import Config
 
 
@@ -22,7 +22,7 @@ def checkpoint_directory(directory: Path) -> None:
 async def checkpoint_store(config: Config) -> None:
     """Raises StoreError if a cluster is running, or the store is unavailable."""
     with open_store(config) as store:
-        from actors.storage.postgres_sessions import empty_logs  # needs psycopg
+        from actors.broker.storage.postgres_sessions import empty_logs  # needs psycopg
 
         async with launch_lock(store):
             await check_stopped(store)

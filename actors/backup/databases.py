@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from actors.backup.archive import CHUNK_BYTES, BackupError
-from actors.storage.database import BACKUP_CHECK_S, BACKUP_MARKER
+from actors.broker.storage.database import BACKUP_CHECK_S, BACKUP_MARKER
 
 PATTERNS: Final = ("coordinator.db", "sessions-*.db", "outbox.db", "inbox.db")
 ATTEMPTS: Final = 20

@@ -18,18 +18,18 @@ import yaml
 from actors.backup.archive import CONFIG_FILE, ArchiveWriter, BackupContents, BackupError, open_archive
 from actors.backup.databases import copy_databases, databases_in
 from actors.backup.references import LAKE_FOLDER, OUTPUT_FOLDER, ReferencedFiles
-from actors.startup.run_files import running_at
-from actors.storage.commit_records import read_record
-from actors.storage.damage import plain_files, read_checked
-from actors.storage.database import DamagedFile
-from actors.storage.listed_users import LISTED_FILE
-from actors.storage.ngsi_key import NGSI_KEY
-from actors.storage.owner_records import OWNER_FILE
-from actors.storage.session_store import empty_log, session_files
-from actors.storage.start_check import check_copies, database_records
-from actors.storage.store import AUTOSCALER_FILE
-from actors.storage.stored_users import WEB_SECRET
-from actors.uplink import outbox_file
+from actors.broker.startup.run_files import running_at
+from actors.broker.storage.commit_records import read_record
+from actors.broker.storage.damage import plain_files, read_checked
+from actors.broker.storage.database import DamagedFile
+from actors.broker.storage.listed_users import LISTED_FILE
+from actors.broker.storage.ngsi_key import NGSI_KEY
+from actors.broker.storage.owner_records import OWNER_FILE
+from actors.broker.storage.session_store import empty_log, session_files
+from actors.broker.storage.start_check import check_copies, database_records
+from actors.broker.storage.store import AUTOSCALER_FILE
+from actors.broker.storage.stored_users import WEB_SECRET
+from actors.broker.uplink import outbox_file
 from cluster.areas.files import with_zone_file
 from cluster.config import USERS_FILE, Config, load_config, read_yaml
 from cluster.config.pipeline import ERASED

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from actors.backup.archive import ArchiveWriter, BackupError, chunks_of
-from actors.storage.output_storage import output_places
+from actors.broker.storage.output_storage import output_places
 from cluster.config import Config
 from cluster.output.continuity import check_manifests
 from cluster.output.disk import LocalDisk, ReadableDisk
@@ -40,7 +40,7 @@ class OutputCopy:
 
     def log_name(self, config: Config) -> str:
         """Return the output's name in the store."""
-        from actors.storage.store_output import StoreOutput  # needs psycopg
+        from actors.broker.storage.store_output import StoreOutput  # needs psycopg
 
         with contextlib.closing(StoreOutput(config, self._disk, self._local)) as output:
             return output.write_ahead.log

@@ -14,8 +14,8 @@ import msgspec
 from actors.backup.archive import CONFIG_FILE, ArchiveReader, BackupContents, BackupError, open_archive
 from actors.backup.references import OUTPUT_FOLDER, with_data_directory
 from actors.backup.sessions import rename_sessions
-from actors.storage.database import DurableConnection
-from actors.storage.store import store_path
+from actors.broker.storage.database import DurableConnection
+from actors.broker.storage.store import store_path
 from cluster.config import USERS_FILE
 from cluster.coordinator.stored_state import decode_state, encode_state
 from cluster.helpers.files import sync_file, sync_folder

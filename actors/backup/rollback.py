@@ -1,4 +1,4 @@
-"""Puts back the copy that a start made before it raised the format (`actors/storage/upgrade.py`).
+"""Puts back the copy that a start made before it raised the format (`actors/broker/storage/upgrade.py`).
 
 Clients have seen the later state, so the sessions get new identities, as in a restore. Records are edited as lists,
 which keeps the layout of the release that wrote them. Both functions call `confirm` before they change anything.
@@ -12,17 +12,17 @@ from pathlib import Path
 import msgspec
 
 from actors.backup.sessions import SessionRenamer, rename_sessions
-from actors.startup.run_record import DEAD_S, has_coordinator, launch_lock, read_record
-from actors.storage.commit_records import delete_records
-from actors.storage.database import DamagedFile, DurableConnection, StoreError, store_errors, stored_format
-from actors.storage.session_repair import fields_of, with_later_numbers
-from actors.storage.session_store import empty_log, session_files
-from actors.storage.shared_store import SharedStore
-from actors.storage.start_check import check_copies, database_records
-from actors.storage.store import store_path
-from actors.storage.store_import import while_stopped
-from actors.storage.upgrade import COPY, OUTBOXES, RECORD, RETURNING, CopyRecord, delete_copy, state_files
-from actors.uplink import outbox_file
+from actors.broker.startup.run_record import DEAD_S, has_coordinator, launch_lock, read_record
+from actors.broker.storage.commit_records import delete_records
+from actors.broker.storage.database import DamagedFile, DurableConnection, StoreError, store_errors, stored_format
+from actors.broker.storage.session_repair import fields_of, with_later_numbers
+from actors.broker.storage.session_store import empty_log, session_files
+from actors.broker.storage.shared_store import SharedStore
+from actors.broker.storage.start_check import check_copies, database_records
+from actors.broker.storage.store import store_path
+from actors.broker.storage.store_import import while_stopped
+from actors.broker.storage.upgrade import COPY, OUTBOXES, RECORD, RETURNING, CopyRecord, delete_copy, state_files
+from actors.broker.uplink import outbox_file
 from cluster.coordinator.stored_state import StoredState
 from cluster.helpers.files import sync_folder
 from cluster.rules.records import HEAD
@@ -80,9 +80,9 @@ def _prepare(copy: Path, record: CopyRecord) -> None:
 
 async def roll_back_store(store: SharedStore, confirm: Callable[[CopyRecord], None]) -> CopyRecord:
     """Replace the state with its copy in one transaction. Raises StoreError."""
-    from actors.storage.postgres import Statement, put_document  # needs psycopg
-    from actors.storage.postgres_coordinator import STATE_DOCUMENT
-    from actors.storage.postgres_upgrade import COPIED_ROWS, DELETE_COPY, PREFIX, state_tables
+    from actors.broker.storage.postgres import Statement, put_document  # needs psycopg
+    from actors.broker.storage.postgres_coordinator import STATE_DOCUMENT
+    from actors.broker.storage.postgres_upgrade import COPIED_ROWS, DELETE_COPY, PREFIX, state_tables
 
     postgres, renamer = store.postgres, SessionRenamer()
     async with launch_lock(store):

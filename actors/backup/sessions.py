@@ -20,9 +20,9 @@ from typing import Final
 import msgspec
 
 from actors.backup.archive import BackupError
-from actors.storage.database import DurableConnection
-from actors.storage.session_repair import fields_of, skip_result_numbers
-from actors.uplink.gateway import HOME_IDS
+from actors.broker.storage.database import DurableConnection
+from actors.broker.storage.session_repair import fields_of, skip_result_numbers
+from actors.broker.uplink.gateway import HOME_IDS
 from cluster.config.sinks import OUTPUT_VARIABLE
 from cluster.connection_point.durable.state import SavedState
 from cluster.messages.ids import SESSION_MASK

@@ -16,19 +16,19 @@ import msgspec
 
 from actors.backup.archive import BackupError
 from actors.backup.references import rewritten
-from actors.storage.checksums import Table, put_unsealed
-from actors.storage.commit_records import delete_records
-from actors.storage.database import DurableConnection
-from actors.storage.dead_letter_files import DeadLetters, dead_letters_path
-from actors.storage.listed_users import LISTED_FILE
-from actors.storage.postgres import Postgres
-from actors.storage.postgres_connection import PrimaryConnection
-from actors.storage.postgres_coordinator import STATE_DOCUMENT
-from actors.storage.postgres_sessions import is_text, replay_slot
-from actors.storage.session_store import SessionStore, apply_writes, sessions_path
-from actors.storage.session_tables import DELIVERIES, LOG, SESSIONS, TABLES
-from actors.storage.store import CoordinatorStore, store_path
-from actors.storage.stored_users import USERS, decode_users
+from actors.broker.storage.checksums import Table, put_unsealed
+from actors.broker.storage.commit_records import delete_records
+from actors.broker.storage.database import DurableConnection
+from actors.broker.storage.dead_letter_files import DeadLetters, dead_letters_path
+from actors.broker.storage.listed_users import LISTED_FILE
+from actors.broker.storage.postgres import Postgres
+from actors.broker.storage.postgres_connection import PrimaryConnection
+from actors.broker.storage.postgres_coordinator import STATE_DOCUMENT
+from actors.broker.storage.postgres_sessions import is_text, replay_slot
+from actors.broker.storage.session_store import SessionStore, apply_writes, sessions_path
+from actors.broker.storage.session_tables import DELIVERIES, LOG, SESSIONS, TABLES
+from actors.broker.storage.store import CoordinatorStore, store_path
+from actors.broker.storage.stored_users import USERS, decode_users
 from cluster.config import USERS_FILE, Config
 
 _WHOLE_SESSIONS = Table(SESSIONS.name, SESSIONS.key, SESSIONS.values + DELIVERIES.values)

@@ -13,13 +13,13 @@ from typing import Any
 import click
 import msgspec
 
+from actors.broker.monitoring.text_table import table
 from actors.commands.choosing import chosen_config
 from actors.commands.condition import _attribute, _cell, _device
 from actors.commands.duration import DurationType
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
 from actors.commands.scale import ask
-from actors.monitoring.text_table import table
 from cluster.conditions.mutes import has_values
 from cluster.errors import KittiwakeError
 
@@ -195,7 +195,7 @@ def _with_values(rows: list[dict[str, Any]], values: dict[str, Any], *, exact: b
 def _request(config_path: str | None, name: str, **body: object) -> dict[str, Any]:
     """Answer one of the console's requests in this process, so that the command needs no web server."""
 
-    from actors.clients.service_login import internal_client
+    from actors.broker.clients.service_login import internal_client
     from actors.web.console.access import Caller
     from actors.web.console.alarms import AlarmsScreen
     from actors.web.console.watch import ClusterWatch

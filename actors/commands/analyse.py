@@ -13,6 +13,8 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
+from actors.broker.process.extras import missing_extra
+from actors.broker.process.streams import guard_streams
 from actors.commands.analyse_options import (
     Duration,
     columns_of,
@@ -26,8 +28,6 @@ from actors.commands.analyse_options import (
 )
 from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.running import stop_signals
-from actors.process.extras import missing_extra
-from actors.process.streams import guard_streams
 from cluster.helpers.quantities import plural
 
 if TYPE_CHECKING:

@@ -5,10 +5,10 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
+from actors.broker.monitoring.status_text import change_of
 from actors.commands.failures import CommandFailure
 from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import cluster_option, options
-from actors.monitoring.status_text import change_of
 from cluster.messages.documents import OperationStatus
 
 if TYPE_CHECKING:
@@ -147,8 +147,8 @@ def _locate(place: str | None, config_path: str | None, kind: str) -> str:
 
     If the input is the output of a cluster with a store, rows that the stopped cluster left there are made readable.
     """
+    from actors.broker.storage.output_storage import output_location
     from actors.commands.output import config_for, seal_left, storage_of
-    from actors.storage.output_storage import output_location
 
     if place is not None and config_path is None and not place.startswith("s3://"):
         return place

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from actors.backup.archive import CONFIG_FILE, BackupContents, open_archive
 from actors.backup.making import make_backup
 from actors.backup.restoring import restore_backup
+from actors.broker.startup.run_files import running
 from actors.commands.choosing import chosen_config, given_config, running_in
 from actors.commands.options import cluster_option
 from actors.commands.reload import file_of
-from actors.startup.run_files import running
 from cluster.config import Config, load_config
 from cluster.helpers.quantities import plural, size_text
 

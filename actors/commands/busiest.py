@@ -5,9 +5,9 @@ from typing import Any
 
 import click
 
+from actors.broker.monitoring.text_table import table
 from actors.commands.options import cluster_option, json_option
 from actors.commands.scale import ask
-from actors.monitoring.text_table import table
 
 
 @click.command(short_help="Show the subscriptions that match most often.")

@@ -112,7 +112,7 @@ def plan(
         capacity.model = of_workers.model = _default_model(summary, costs)
         mqtt_share = 1.0 if tls and mqtt_share is None else mqtt_share
     else:
-        from actors.storage.recording import Recording
+        from actors.broker.storage.recording import Recording
 
         for at_s, signals in Recording(recording):
             capacity.observe(at_s, signals)

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from actors.broker.monitoring.text_table import aligned
 from actors.commands.choosing import chosen_config
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
 from actors.commands.scale import ask
-from actors.monitoring.text_table import aligned
 from cluster.helpers.quantities import plural
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ def delete(client_id: str | None, prefix: str | None, offline: bool, yes: bool, 
     kittiwake clients delete fleet/truck-7
     kittiwake clients delete --prefix fleet/old- --offline
     """
-    from actors.clients.admin_client import open_admin
+    from actors.broker.clients.admin_client import open_admin
 
     if bool(client_id) == bool(prefix) or (offline and not prefix):
         raise click.UsageError("expected either CLIENT_ID, or --prefix with some text and optionally --offline")

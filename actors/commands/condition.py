@@ -8,11 +8,11 @@ from typing import Any
 import click
 import msgspec
 
+from actors.broker.monitoring.text_table import table
 from actors.commands.choosing import chosen_config
 from actors.commands.filter_argument import expand_zone_files
 from actors.commands.options import cluster_option, json_option
 from actors.commands.scale import ask
-from actors.monitoring.text_table import table
 from cluster.errors import KittiwakeError
 from cluster.rules.hints import subscription_hints
 from cluster.wire.results import PLACES, SEVERITIES

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import click
 
+from actors.broker.monitoring.text_table import table
 from actors.commands.choosing import file_config, given_config
 from actors.commands.failures import CommandFailure
 from actors.commands.options import completing
 from actors.commands.units import ROLES, machine_unit, unit_words
-from actors.monitoring.text_table import table
 from cluster.config import read_yaml
 from cluster.helpers.installation import CONFIGS
 
@@ -83,14 +83,14 @@ def check(file: str | None, reads_store: bool) -> None:
     Notes on stderr say whether a start of this release raises the format of the stored data, and how long the users
     with chosen passwords need to log in after it.
     """
+    from actors.broker.edge.settings import load_edge_settings
+    from actors.broker.edge.site import LocalUplink
+    from actors.broker.storage.users_file import UsersFile, users_warnings
     from actors.commands.config_warnings import config_warnings, retention_warnings, stamps_warnings
     from actors.commands.restart_notes import defined_conditions, restart_notes
     from actors.commands.status import closed_mqtt_line
-    from actors.edge.settings import load_edge_settings
-    from actors.edge.site import LocalUplink
     from actors.lifecycle.reloading import check_files
     from actors.pipeline.checking import check_derived
-    from actors.storage.users_file import UsersFile, users_warnings
     from cluster.readings.devices import describe_devices, with_devices
 
     path = given_config(file)

@@ -7,9 +7,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from actors.clients.admin_client import open_admin
-from actors.listener.certificate_files import read_trust
-from actors.process.extras import missing_extra
+from actors.broker.clients.admin_client import open_admin
+from actors.broker.listener.certificate_files import read_trust
+from actors.broker.process.extras import missing_extra
 from cluster.conditions.recipients import sink_hints
 from cluster.config import ClientLimits, Config
 from cluster.config.sections import RETENTION_HOLD_S, SESSION_BYTES
@@ -24,7 +24,7 @@ from cluster.rules.subscription import read_subscription
 from cluster.uplink.privacy.settings import ALL, NONE
 
 if TYPE_CHECKING:
-    from actors.edge.site import LocalUplink
+    from actors.broker.edge.site import LocalUplink
 
 FEW_CONNECTIONS = 10_000
 """An open-file limit that allows fewer connections is reported even if the configuration asks for no number."""
@@ -149,7 +149,7 @@ def _of_pipeline(config: Config) -> Iterator[tuple[str, str]]:
 def _of_open_files(config: Config) -> Iterator[tuple[str, str]]:
     if config.ray.address is not None or sys.platform == "win32":
         return  # the connection points have the limit of the Ray nodes, and warn when they near it
-    from actors.listener.open_files import possible_connections
+    from actors.broker.listener.open_files import possible_connections
 
     wanted = config.client_limits.connections
     possible = possible_connections(wanted)

@@ -8,9 +8,9 @@ from typing import Any
 
 import click
 
+from actors.broker.startup.progress import StepProgress
 from actors.commands.failures import CommandFailure
 from actors.commands.options import ClientOptions
-from actors.startup.progress import StepProgress
 from cluster.client import Client
 from cluster.client.address import whole_url
 from cluster.errors import ConnectionLostError

@@ -3,7 +3,7 @@
 import click
 import msgspec
 
-from actors.clients.dead_letters import groups_in, letters_of, obstacles_in, resend_letters
+from actors.broker.clients.dead_letters import groups_in, letters_of, obstacles_in, resend_letters
 from actors.commands.choosing import chosen_config
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option
@@ -69,7 +69,7 @@ def resend(client: str, config_path: str | None) -> None:
     \b
     kittiwake dead-letters resend chat
     """
-    from actors.clients.admin_client import open_admin
+    from actors.broker.clients.admin_client import open_admin
 
     config = chosen_config(config_path)
     lines = list(letters_of(config, None, client))

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 import click
 
-from actors.process.extras import EXTRA_OF, missing_extra
-from actors.process.streams import are_guarded
+from actors.broker.process.extras import EXTRA_OF, missing_extra
+from actors.broker.process.streams import are_guarded
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
 
 _NOT_IN_EDGE = ("cryptography", "ray", "pyarrow", "pyroaring")  # modules that the extra `edge` does not install
@@ -85,7 +85,7 @@ def friendly(ctx: click.Context) -> Iterator[None]:
 
 
 def _unreachable_hint() -> str:
-    from actors.startup.starting import starting
+    from actors.broker.startup.starting import starting
 
     for one in starting():
         return f"; cluster {one.name!r} is still starting at {one.url}, so try again in a moment"

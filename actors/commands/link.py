@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
+from actors.broker.monitoring.exporter import Exporter
+from actors.broker.process.logs import Info, logging_to_stderr, report
+from actors.broker.process.streams import guard_streams
 from actors.commands.choosing import chosen_url, clusters_at
 from actors.commands.duration import DurationType
 from actors.commands.edge import RunsByDefault, max_cut_option, print_readings, retry_option
 from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import json_option
 from actors.commands.running import run
-from actors.monitoring.exporter import Exporter
-from actors.process.logs import Info, logging_to_stderr, report
-from actors.process.streams import guard_streams
 from cluster.config import Config, load_config
 from cluster.config.logs import LogSettings
 from cluster.connection_point.mqtt.payload_rules import payload_reader
@@ -164,7 +164,7 @@ def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None,
 
 
 async def _serve(settings: LinkSettings, metrics_port: int | None) -> None:
-    from actors.clients.service_load import reporting_load
+    from actors.broker.clients.service_load import reporting_load
     from actors.links.running import running_link
 
     async with contextlib.AsyncExitStack() as stack:
@@ -186,7 +186,7 @@ async def _serve(settings: LinkSettings, metrics_port: int | None) -> None:
 
 def _directories(directory: str | None) -> list[Path]:
     """Return the given directory, or those of the links that run with their default directory or were killed."""
-    from actors.edge.control import SOCKET_FILE
+    from actors.broker.edge.control import SOCKET_FILE
     from actors.links.health import links_directory
 
     found = [Path(directory)] if directory else sorted(one.parent for one in links_directory().glob(f"*/{SOCKET_FILE}"))
@@ -213,7 +213,7 @@ def status(ctx: click.Context, directory: str | None, as_json: bool, max_cut: fl
     Exit code 1 if a link does not run, has made no progress with waiting readings for a minute, has been cut for longer
     than --max-cut, has lost a reading within a day, or has a problem such as a full disk.
     """
-    from actors.edge.control import NoUplink, uplink_report
+    from actors.broker.edge.control import NoUplink, uplink_report
 
     documents: dict[str, dict[str, Any] | None] = {}
     texts = []

@@ -5,12 +5,12 @@ import gc
 import click
 from msgspec.structs import replace
 
+from actors.broker.process.logs import Info, logging_to_stderr, report
+from actors.broker.process.streams import guard_streams
 from actors.commands.choosing import chosen_config
 from actors.commands.failures import Interrupted
 from actors.commands.options import cluster_option
 from actors.commands.running import run
-from actors.process.logs import Info, logging_to_stderr, report
-from actors.process.streams import guard_streams
 
 
 @click.command(short_help="Serve the FIWARE NGSI-v2 API.")
@@ -38,8 +38,8 @@ def ngsi(config_path: str | None, port: int | None, allow: tuple[str, ...], disc
     kittiwake ngsi
     kittiwake ngsi --allow http://localhost:8668/v2/notify
     """
-    from actors.clients.service_load import reporting_load
-    from actors.listener.open_files import allow_open_files
+    from actors.broker.clients.service_load import reporting_load
+    from actors.broker.listener.open_files import allow_open_files
     from actors.ngsi.server import serving
 
     guard_streams()

@@ -1,7 +1,7 @@
 """Formats scaling operations, their history, their plans and the progress of drains as text."""
 
-from actors.monitoring.status_text import change_of, phases, reason_of
-from actors.monitoring.text_table import table
+from actors.broker.monitoring.status_text import change_of, phases, reason_of
+from actors.broker.monitoring.text_table import table
 from cluster.helpers.quantities import duration_text, plural, size_text
 from cluster.messages.documents import Document, OperationStatus
 

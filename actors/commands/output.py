@@ -13,13 +13,13 @@ import msgspec
 from click.core import ParameterSource
 from msgspec.structs import replace
 
+from actors.broker.monitoring.text_table import table
+from actors.broker.storage.database import StoreUnavailable
 from actors.commands.choosing import chosen_config
 from actors.commands.duration import DurationType
 from actors.commands.failures import CommandFailure, show_filter_error
 from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import cluster_option
-from actors.monitoring.text_table import table
-from actors.storage.database import StoreUnavailable
 from cluster.config import Config, StoreSettings
 from cluster.errors import ConfigError, FilterError
 from cluster.helpers.quantities import plural, size_text
@@ -30,7 +30,7 @@ from cluster.wire.content import payload_fields
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from actors.storage.output_storage import OutputStorage
+    from actors.broker.storage.output_storage import OutputStorage
     from cluster.output.adopting import Adopted
 
 FOLLOW_S = 0.5
@@ -43,7 +43,7 @@ def config_for(place: str | None, config_path: str | None) -> Config:
 
 def _with_output(config: Config, place: str | None) -> Config:
     """The cluster's store applies only to its own output, and its S3 settings only to its own bucket."""
-    from actors.storage.output_storage import output_location
+    from actors.broker.storage.output_storage import output_location
 
     configured = config.output.path
     if place is None:
@@ -60,7 +60,7 @@ def _with_output(config: Config, place: str | None) -> Config:
 
 
 def storage_of(place: str | None, config_path: str | None) -> closing[OutputStorage]:
-    from actors.storage.output_storage import open_named
+    from actors.broker.storage.output_storage import open_named
 
     cluster = chosen_config(config_path, surely=place is None)
     return closing(open_named(_with_output(cluster, place), cluster))
@@ -115,7 +115,7 @@ def output() -> None:
 @click.option("--paths", is_flag=True, help="Print only each segment's full path or URI, for other Parquet readers.")
 def list_segments(place: str | None, config_path: str | None, as_json: bool, paths: bool) -> None:
     """List the committed segments, by slot and offset."""
-    from actors.storage.output_storage import output_location
+    from actors.broker.storage.output_storage import output_location
     from cluster.output.reader import log_on
 
     if as_json and paths:

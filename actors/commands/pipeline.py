@@ -9,12 +9,12 @@ import click
 import msgspec
 from msgspec.structs import replace
 
+from actors.broker.monitoring.text_table import table
+from actors.broker.process.streams import guard_streams
 from actors.commands.choosing import chosen_config
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
-from actors.monitoring.text_table import table
-from actors.process.streams import guard_streams
 from cluster.config import Config
 from cluster.config.pipeline import ERASED, REJECTED_SUFFIX
 from cluster.errors import KittiwakeError
@@ -40,7 +40,7 @@ def pipeline() -> None:
 
 def _reported(config: Config) -> PipelineReport | None:
     """Return the report that the running cluster has of its pipeline, if any."""
-    from actors.clients.admin_client import read_status
+    from actors.broker.clients.admin_client import read_status
 
     try:
         return msgspec.convert(run(lambda _: read_status(config)).get("pipeline"), PipelineReport | None)
@@ -58,9 +58,9 @@ def run_pipeline(config_path: str | None) -> None:
     \b
     kittiwake pipeline run --config cluster.yaml
     """
+    from actors.broker.process.logs import Info, logging_to_stderr, report
     from actors.pipeline.places import settings_of
     from actors.pipeline.supervisor import pipeline_process, run_until_cancelled
-    from actors.process.logs import Info, logging_to_stderr, report
 
     guard_streams()
     config = chosen_config(config_path)
@@ -180,9 +180,9 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
     \b
     kittiwake pipeline erase anna
     """
+    from actors.broker.startup.owners import foreign_tables
     from actors.pipeline.owning import OwnTables
     from actors.pipeline.places import settings_of
-    from actors.startup.owners import foreign_tables
     from cluster.spark.pipeline import delta, erasing, state
     from cluster.spark.retention import RETENTIONS
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import click
 
+from actors.broker.monitoring.text_table import aligned
 from actors.commands.options import json_option
-from actors.monitoring.text_table import aligned
 from cluster.helpers.quantities import plural
 
 
@@ -37,7 +37,7 @@ def replay(policies: tuple[str, ...], recording: str, plot: str | None, as_json:
     \b
     kittiwake autoscaler replay autoscaler.yaml cost-first.yaml --on signals/ --plot replay.png
     """
-    from actors.storage.recording import Recording
+    from actors.broker.storage.recording import Recording
     from autoscaler.policy_file import load_policy
     from autoscaler.simulation.replay import fit, recorded
     from autoscaler.simulation.replay import replay as replayed

@@ -11,7 +11,7 @@ from typing import IO, cast
 
 import click
 
-from actors.clients.publishing import publish_all
+from actors.broker.clients.publishing import publish_all
 from actors.commands.connecting import connected
 from actors.commands.duration import DurationType
 from actors.commands.failures import Interrupted

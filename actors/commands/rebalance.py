@@ -4,10 +4,10 @@ import json
 
 import click
 
+from actors.broker.monitoring.text_table import table
 from actors.commands.failures import Interrupted
 from actors.commands.options import cluster_option, json_option
 from actors.commands.scale import ask
-from actors.monitoring.text_table import table
 from cluster.helpers.quantities import plural
 from cluster.messages.documents import Document
 

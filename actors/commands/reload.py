@@ -5,11 +5,11 @@ from pathlib import Path
 
 import click
 
+from actors.broker.startup.run_files import running_at
 from actors.commands.choosing import chosen_config, given_file, named, started_with
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
-from actors.startup.run_files import running_at
 from cluster.config import Config, load_config
 from cluster.errors import ConfigError
 

@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 
 import click
 
-from actors.clients.publishing import DEMO_SPEED, paced, publish_all
+from actors.broker.clients.publishing import DEMO_SPEED, paced, publish_all
+from actors.broker.process.streams import guard_streams
 from actors.commands.connecting import connected
 from actors.commands.duration import DurationType
 from actors.commands.failures import Interrupted
@@ -18,7 +19,6 @@ from actors.commands.running import run
 from actors.commands.table_options import show_form, table_options
 from actors.commands.time_options import TimeOptions, time_options
 from actors.commands.troubles import show_troubles
-from actors.process.streams import guard_streams
 from cluster.client import Acknowledge
 from cluster.errors import RejectedError
 from cluster.helpers.quantities import duration_text, plural

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 
 import msgspec
 
-from actors.runtime.authenticating import hashing_threads
-from actors.storage.database import StoreError
-from actors.storage.shared_store import read_document
-from actors.storage.start_check import opened_copy
-from actors.storage.store import store_path
-from actors.storage.stored_users import USERS, decode_users
-from actors.storage.upgrade import format_report
+from actors.broker.runtime.authenticating import hashing_threads
+from actors.broker.storage.database import StoreError
+from actors.broker.storage.shared_store import read_document
+from actors.broker.storage.start_check import opened_copy
+from actors.broker.storage.store import store_path
+from actors.broker.storage.stored_users import USERS, decode_users
+from actors.broker.storage.upgrade import format_report
 from cluster.config import Config
 from cluster.coordinator.stored_state import decode_state
 from cluster.helpers.quantities import duration_text, plural
@@ -56,7 +56,7 @@ def defined_conditions(config: Config, *, reads_store: bool = False) -> list[str
             with opened_copy(store_path(config.directory)) as database:
                 (state,) = database.execute("SELECT data FROM memory").fetchone() or (None,)
         elif reads_store and format_report(config):  # reading from an empty store would create its schema
-            from actors.storage.postgres_coordinator import STATE_DOCUMENT
+            from actors.broker.storage.postgres_coordinator import STATE_DOCUMENT
 
             state = read_document(config, STATE_DOCUMENT)
         if state is not None:

@@ -8,8 +8,8 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from actors.broker.process.streams import drain_streams
 from actors.commands.failures import Interrupted
-from actors.process.streams import drain_streams
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 ONE_SIGNAL_S = 1.0

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from actors.broker.monitoring.status_text import changes
 from actors.commands.choosing import chosen_config
 from actors.commands.failures import Interrupted
 from actors.commands.operations import describe_history, describe_operation, describe_plan
 from actors.commands.options import cluster_option, completing, json_option, options
 from actors.commands.running import run
-from actors.monitoring.status_text import changes
 from cluster.config import OFFERED_STRATEGIES, STOP_SWAP_STOPS, STRATEGIES
 from cluster.messages.documents import Document
 
@@ -198,7 +198,7 @@ def abort(config_path: str | None, as_json: bool) -> None:
 
 
 def ask[T](config_path: str | None, work: Callable[[Admin], Coroutine[Any, Any, T]]) -> T:
-    from actors.clients.admin_client import open_admin
+    from actors.broker.clients.admin_client import open_admin
 
     config = chosen_config(config_path)
     return run(lambda _: work(open_admin(config)))

@@ -8,11 +8,11 @@ from typing import Any
 import click
 import msgspec
 
+from actors.broker.monitoring.text_table import table
 from actors.commands.choosing import chosen_config, file_config, given_file, named
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
-from actors.monitoring.text_table import table
 from actors.sinks.example import EXAMPLE, send_example
 from cluster.client.core.attributes import AttributePacker
 from cluster.config import Config
@@ -46,7 +46,7 @@ def list_sinks(config_path: str | None, as_json: bool) -> None:
 
 
 async def _read_sinks(config: Config) -> dict[str, dict[str, Any]]:
-    from actors.clients.admin_client import open_admin
+    from actors.broker.clients.admin_client import open_admin
 
     admin = open_admin(config)
     rows: dict[str, dict[str, Any]] = (await admin.sinks())["sinks"]
@@ -121,7 +121,7 @@ def reload(config_path: str | None) -> None:
     \b
     kittiwake sink reload --config cluster.yaml
     """
-    from actors.clients.admin_client import open_admin
+    from actors.broker.clients.admin_client import open_admin
     from actors.sinks.supervisor import request_reload, wait_for_start
 
     path = given_file(config_path)
@@ -144,7 +144,7 @@ def prune(config_path: str | None) -> None:
     \b
     kittiwake sink prune
     """
-    from actors.clients.admin_client import open_admin
+    from actors.broker.clients.admin_client import open_admin
     from actors.sinks.sink import client_id_of
     from actors.sinks.supervisor import reloaded_sinks
 

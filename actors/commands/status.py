@@ -9,6 +9,11 @@ from typing import Any
 
 import click
 
+from actors.broker.monitoring.machine_loss import loss_risks
+from actors.broker.monitoring.status_text import copied_grid, grid_words
+from actors.broker.monitoring.text_table import table
+from actors.broker.startup.addresses import client_addresses, member_addresses
+from actors.broker.storage.stored_users import local_users_warning
 from actors.commands.choosing import chosen_config
 from actors.commands.operations import describe_drain, describe_operation
 from actors.commands.options import cluster_option, json_option
@@ -16,11 +21,6 @@ from actors.commands.reload import file_of
 from actors.commands.running import run
 from actors.commands.top import snapshot
 from actors.commands.top_view import TopView, screen
-from actors.monitoring.machine_loss import loss_risks
-from actors.monitoring.status_text import copied_grid, grid_words
-from actors.monitoring.text_table import table
-from actors.startup.addresses import client_addresses, member_addresses
-from actors.storage.stored_users import local_users_warning
 from cluster.client.address import SCHEME, TLS_SCHEME, join_address, parse_address
 from cluster.config import Config
 from cluster.errors import KittiwakeError
@@ -62,7 +62,7 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
     kittiwake status
     kittiwake status --config mine.yaml --json
     """
-    from actors.clients.admin_client import open_admin, read_status
+    from actors.broker.clients.admin_client import open_admin, read_status
     from actors.links.health import with_link_faults
 
     config = chosen_config(config_path)
@@ -151,7 +151,7 @@ def pipeline_line(document: ClusterStatus) -> list[str]:
 
 def uplink_line(config: Config) -> list[str]:
     """Return a line about the cluster's uplink, if it has one."""
-    from actors.edge.control import NoUplink, uplink_report
+    from actors.broker.edge.control import NoUplink, uplink_report
 
     try:
         report = uplink_report(config.directory)

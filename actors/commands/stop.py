@@ -7,13 +7,13 @@ import time
 
 import click
 
+from actors.broker.process.process_table import started_at
+from actors.broker.startup.run_files import Running, is_process, read_run_file, run_path, running
+from actors.broker.startup.services import Service, service_of, stay_ended
 from actors.commands.choosing import given_config, named_config, running_in, these_run
 from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option
 from actors.commands.running import run
-from actors.process.process_table import started_at
-from actors.startup.run_files import Running, is_process, read_run_file, run_path, running
-from actors.startup.services import Service, service_of, stay_ended
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.quantities import plural
@@ -111,7 +111,7 @@ def _running(given: str | None) -> Running:
 
 async def _processes(config: Config) -> dict[int, int]:
     """Return the start time of each of the cluster's local processes by pid. Empty if the cluster does not respond."""
-    from actors.clients.admin_client import open_admin
+    from actors.broker.clients.admin_client import open_admin
 
     if config.ray.address is not None:
         return {}  # with an external Ray, the processes may be on other machines

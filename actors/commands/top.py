@@ -66,7 +66,7 @@ def top(config_path: str | None, once: bool, interval_s: float, as_json: bool) -
         raise click.UsageError("stdout is not a terminal: use --once or --json")
 
     async def work() -> None:
-        from actors.clients.admin_client import open_admin
+        from actors.broker.clients.admin_client import open_admin
 
         admin = open_admin(config)
         if once or as_json:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Literal
 
-from actors.monitoring.status_text import (
+from actors.broker.monitoring.status_text import (
     BUSY,
     OVERLOADED,
     change_of,

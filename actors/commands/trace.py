@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from actors.broker.process.logs import timestamp
 from actors.commands.duration import DurationType
 from actors.commands.options import cluster_option
 from actors.commands.scale import ask
-from actors.process.logs import timestamp
 from cluster.errors import KittiwakeError
 
 if TYPE_CHECKING:

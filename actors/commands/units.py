@@ -86,7 +86,7 @@ def machine_unit(role: str, path: Path, up: str, reload: str) -> str:
             description, dependencies = "a Ray node", f"{NETWORK}\nWants=kittiwake-up{suffix}.service"
             options = [f"--address={head[0]}"]
         options += ["--min-worker-port=0", "--max-worker-port=0", "--dashboard-agent-listen-port=0"]  # any free ports
-        program = unit_words([sys.executable, "-P", "-m", installed_name("actors.startup.ray_service")])
+        program = unit_words([sys.executable, "-P", "-m", installed_name("actors.broker.startup.ray_service")])
         service = RAY.format(command=f"{program} %S/{name} {unit_words(options)}", name=name)
     return UNIT.format(
         name=name,

@@ -11,6 +11,8 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
+from actors.broker.startup.run_files import running
+from actors.broker.storage.stored_users import listed_by, users_in_force, users_reader
 from actors.commands.choosing import chosen_config, running_in
 from actors.commands.duration import DurationType
 from actors.commands.failures import CommandFailure
@@ -32,8 +34,6 @@ from actors.commands.user_export import apply, export
 from actors.commands.user_import import PASSWORD_CHARACTERS, UserImport, made_id
 from actors.commands.user_list import show_users
 from actors.commands.user_table import read_user_table
-from actors.startup.run_files import running
-from actors.storage.stored_users import listed_by, users_in_force, users_reader
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.quantities import plural

@@ -11,15 +11,13 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
-from actors.clients.admin_client import admin_of, open_admin
-from actors.commands.choosing import running_in
-from actors.commands.failures import CommandFailure
-from actors.startup.run_files import running
-from actors.startup.run_record import DEAD_S, has_coordinator, read_record
-from actors.storage.lease import read_lease
-from actors.storage.listed_users import ListedUsers, in_force
-from actors.storage.shared_store import open_store
-from actors.storage.stored_users import (
+from actors.broker.clients.admin_client import admin_of, open_admin
+from actors.broker.startup.run_files import running
+from actors.broker.startup.run_record import DEAD_S, has_coordinator, read_record
+from actors.broker.storage.lease import read_lease
+from actors.broker.storage.listed_users import ListedUsers, in_force
+from actors.broker.storage.shared_store import open_store
+from actors.broker.storage.stored_users import (
     SOURCE,
     WEB_SECRET,
     StoredUsers,
@@ -28,7 +26,9 @@ from actors.storage.stored_users import (
     listed_by,
     users_reader,
 )
-from actors.storage.users_file import UsersReader, locked, write_users
+from actors.broker.storage.users_file import UsersReader, locked, write_users
+from actors.commands.choosing import running_in
+from actors.commands.failures import CommandFailure
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
@@ -130,8 +130,8 @@ async def change_stored(
 
     admin = admin_for(config)
     with open_store(config) as store:
-        from actors.storage.postgres import FORMAT
-        from actors.storage.postgres_upgrade import store_release
+        from actors.broker.storage.postgres import FORMAT
+        from actors.broker.storage.postgres_upgrade import store_release
 
         # An older release may be unable to read the users that this one writes.
         if (found := store.postgres.stored_format()) < FORMAT and await has_coordinator(store, DEAD_S):

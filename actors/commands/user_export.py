@@ -5,13 +5,13 @@ from pathlib import Path
 
 import click
 
+from actors.broker.storage.shared_store import open_store
+from actors.broker.storage.stored_users import StoredUsers, adopt_local_users
 from actors.commands.choosing import chosen_config
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option
 from actors.commands.running import run
 from actors.commands.user_change import change_stored, or_template
-from actors.storage.shared_store import open_store
-from actors.storage.stored_users import StoredUsers, adopt_local_users
 from cluster.config import Config
 
 HEADER = "# Exported from revision {}. Cluster: {}. Keep this line, which `kittiwake user apply` checks.\n"

@@ -6,10 +6,10 @@ import json
 import click
 import msgspec
 
+from actors.broker.monitoring.text_table import table
+from actors.broker.storage.stored_users import users_reader
 from actors.commands.running import run
 from actors.commands.user_change import admin_for, users_of
-from actors.monitoring.text_table import table
-from actors.storage.stored_users import users_reader
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.users.document import GUESTS, User

@@ -6,11 +6,11 @@ from functools import partial
 import click
 from msgspec.structs import replace
 
+from actors.broker.process.streams import guard_streams
 from actors.commands.choosing import chosen_config, given_config
 from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option
 from actors.commands.running import run
-from actors.process.streams import guard_streams
 from cluster.config import Config, load_config
 from cluster.errors import ConfigError
 
@@ -48,8 +48,8 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool, p
         click.echo(_console_key(chosen_config(config_path)))
         return
 
-    from actors.clients.service_load import reporting_load
-    from actors.clients.service_login import local_client, remote_client
+    from actors.broker.clients.service_load import reporting_load
+    from actors.broker.clients.service_login import local_client, remote_client
     from actors.web.addresses import address_lines
     from actors.web.files import PageFiles
     from actors.web.listening import check_files, listen, page_url, with_api_devices
@@ -86,7 +86,7 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool, p
 
 
 def _console_key(config: Config) -> str:
-    from actors.storage.shared_store import open_store
+    from actors.broker.storage.shared_store import open_store
     from actors.web.console.key import KEY_FILE, read_key
 
     if config.store.url is not None:

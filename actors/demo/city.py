@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from actors.clients.publishing import DEMO_SPEED, paced, publish_all
+from actors.broker.clients.publishing import DEMO_SPEED, paced, publish_all
 from cluster.client import connect
 from cluster.config import Config, OutputSettings
 from cluster.errors import KittiwakeError

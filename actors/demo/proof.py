@@ -25,14 +25,14 @@ from typing import Any
 
 import msgspec
 
-from actors.clients.publishing import Refused, publish_all
+from actors.broker.clients.publishing import Refused, publish_all
+from actors.broker.monitoring.status_text import lost_members
+from actors.broker.monitoring.text_table import aligned
+from actors.broker.startup.run_files import running_at
 from actors.demo import city as demo_city
 from actors.demo.growth import EAGER, Growth
 from actors.demo.oracle import Oracle, Source
 from actors.demo.tally import DeliveryComparison, DeliveryTally, verify
-from actors.monitoring.status_text import lost_members
-from actors.monitoring.text_table import aligned
-from actors.startup.run_files import running_at
 from cluster.config import ClientPort, Config, StoreSettings, Timing, load_config
 from cluster.config.logs import LogSettings
 from cluster.errors import KittiwakeError, RejectedError
@@ -127,8 +127,8 @@ async def demo(
         stay: After a correct result, keep replaying until a signal arrives.
         open_page: Called with the web page's URL.
     """
+    from actors.broker.startup.owners import take_output
     from actors.launch import launch
-    from actors.startup.owners import take_output
     from actors.web.child import web_child
     from actors.web.listening import check_page
 

@@ -11,13 +11,13 @@ from pathlib import Path
 
 import msgspec
 
-from actors.listener.certificate_files import load_authorities, read_certificate
-from actors.runtime.file_watch import NeededFiles, one_file
+from actors.broker.listener.certificate_files import load_authorities, read_certificate
+from actors.broker.runtime.file_watch import NeededFiles, one_file
+from actors.broker.startup import ray_folder
+from actors.broker.startup.ray_needs import ray_needs
+from actors.broker.storage.stored_users import WEB_SECRET
 from actors.sinks.files import check_secrets, files_of
 from actors.sinks.supervisor import reloaded_sinks
-from actors.startup import ray_folder
-from actors.startup.ray_needs import ray_needs
-from actors.storage.stored_users import WEB_SECRET
 from cluster.config import Config, WebSettings
 from cluster.config.sinks import Sink
 from cluster.errors import KittiwakeError

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import msgspec
 
-from actors.edge.control import SOCKET_FILE, NoUplink, uplink_report
-from actors.startup.run_files import links
+from actors.broker.edge.control import SOCKET_FILE, NoUplink, uplink_report
+from actors.broker.startup.run_files import links
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import Flow, faults_in, faults_of
 from cluster.messages.documents import ClusterStatus

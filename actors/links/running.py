@@ -11,14 +11,14 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from actors.edge.control import UplinkReport, serving_uplink
-from actors.edge.privacy_file import PrivacyFile, site_salt
+from actors.broker.edge.control import UplinkReport, serving_uplink
+from actors.broker.edge.privacy_file import PrivacyFile, site_salt
+from actors.broker.storage.upgrade import keep_copy
+from actors.broker.uplink import outbox_file
+from actors.broker.uplink.connection import log, uptime_us
+from actors.broker.uplink.running import RunningUplink, running_uplink
 from actors.links.brokers import LinkedBroker, broker_of, cluster_id
 from actors.links.health import links_directory
-from actors.storage.upgrade import keep_copy
-from actors.uplink import outbox_file
-from actors.uplink.connection import log, uptime_us
-from actors.uplink.running import RunningUplink, running_uplink
 from cluster.errors import ConfigError
 from cluster.health.verdict import faults_of
 from cluster.links.directions import Direction, Link, LinkOptions

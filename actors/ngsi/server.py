@@ -11,13 +11,13 @@ from typing import Any, Final
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from actors.clients.service_login import internal_client
+from actors.broker.clients.service_login import internal_client
+from actors.broker.storage.ngsi_key import ngsi_key
 from actors.ngsi import entity_routes, subscription_routes
 from actors.ngsi.entities import Entities
 from actors.ngsi.request import Call, Route, json_response
 from actors.ngsi.storage import Storage, SupersededError, open_storage
 from actors.ngsi.subscriptions import Subscriptions
-from actors.storage.ngsi_key import ngsi_key
 from actors.web import guard
 from actors.web.api.forms import HttpError
 from actors.web.api.logins import CHALLENGE, USERS_AGE_S, Logins

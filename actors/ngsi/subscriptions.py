@@ -15,11 +15,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from actors.broker.storage.ngsi_key import NGSI_KEY
 from actors.ngsi.encryption import SubscriptionCipher
 from actors.ngsi.queue import Queue
 from actors.ngsi.storage import Storage
 from actors.sinks.urls import AllowedUrls
-from actors.storage.ngsi_key import NGSI_KEY
 from actors.web.api.logins import Caller
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError

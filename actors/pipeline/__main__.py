@@ -12,12 +12,12 @@ import time
 
 import msgspec
 
-from actors.clients.admin_client import open_admin
+from actors.broker.clients.admin_client import open_admin
+from actors.broker.process.child_process import exit_if_hung, ignore_terminal_signals, open_stdin
+from actors.broker.process.logs import start_logging, write_summaries
+from actors.broker.supervision.lock_succession import TAKE_S, CoordinatorLock
 from actors.pipeline.exporter import Exporter
 from actors.pipeline.loader import Loader
-from actors.process.child_process import exit_if_hung, ignore_terminal_signals, open_stdin
-from actors.process.logs import start_logging, write_summaries
-from actors.supervision.lock_succession import TAKE_S, CoordinatorLock
 from cluster.config import Config
 from cluster.config.changes import PIPELINE_TABLES, with_changes
 from cluster.errors import KittiwakeError

@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable
 from typing import Literal
 
+from actors.broker.startup.owners import take_table
 from actors.pipeline.loader import RETRY_S, describe
 from actors.pipeline.places import settings_of
-from actors.startup.owners import take_table
 from cluster.config import Config
 from cluster.config.pipeline import aggregate_name
 from cluster.health.pipeline_status import ExportStatus

@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from actors.broker.process.extras import EXTRA_OF, missing_extra
 from actors.pipeline.owning import OwnTables
 from actors.pipeline.places import log_of, s3_keys, settings_of, table_statuses
-from actors.process.extras import EXTRA_OF, missing_extra
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.health.pipeline_status import PipelineReport, TableStatus

@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from actors.broker.startup.owners import TABLE_LIMITS, ForeignDataError, take_table
 from actors.pipeline.places import settings_of
-from actors.startup.owners import TABLE_LIMITS, ForeignDataError, take_table
 from cluster.config import Config
 from cluster.config.pipeline import PipelineSettings, TableSettings
 from cluster.output.disk import open_disk

@@ -30,7 +30,7 @@ def settings_of(config: Config) -> PipelineSettings:
 
 def log_of(config: Config) -> Log:
     """Open the matched output. Raises OutputError or OSError."""
-    from actors.storage.output_storage import output_location
+    from actors.broker.storage.output_storage import output_location
     from cluster.output.reader import open_log
 
     return open_log(output_location(config))
@@ -38,7 +38,7 @@ def log_of(config: Config) -> Log:
 
 def s3_keys(config: Config) -> list[bytes]:
     """Return the contents of the readable credentials files of the log and the tables."""
-    from actors.storage.output_storage import output_location
+    from actors.broker.storage.output_storage import output_location
 
     keys = []
     for place in (output_location(config), settings_of(config).to):

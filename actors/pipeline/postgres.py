@@ -12,10 +12,10 @@ import psycopg
 import pyarrow as pa
 from deltalake import DeltaTable
 
+from actors.broker.storage.postgres_connection import PrimaryConnection
 from actors.pipeline.places import settings_of
 from actors.sinks.files import url_of
 from actors.sinks.postgres import TRANSACTION_SETTINGS, connection_parameters, describe_error
-from actors.storage.postgres_connection import PrimaryConnection
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.output.disk import open_disk

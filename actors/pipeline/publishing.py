@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import msgspec
 import pyarrow as pa
 
-from actors.clients.service_login import internal_client
+from actors.broker.clients.service_login import internal_client
 from actors.pipeline.places import settings_of
 from cluster.config import Config
 from cluster.output.disk import open_disk, write_whole

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from actors.process.child_process import ChildProcess
+from actors.broker.process.child_process import ChildProcess
 from cluster.config import Config
 from cluster.helpers.installation import installed_name
 

@@ -11,7 +11,7 @@ import logging
 import os
 import sys
 
-from actors.process.child_process import ChildProcess, exit_if_hung, ignore_terminal_signals, open_stdin
+from actors.broker.process.child_process import ChildProcess, exit_if_hung, ignore_terminal_signals, open_stdin
 from cluster.helpers.installation import installed_name
 
 REPORT_S = 1.0
@@ -21,9 +21,9 @@ STARTING_REPORT_S = 0.1
 async def _serve() -> None:
     import msgspec
 
-    from actors.clients.admin_client import open_admin
-    from actors.clients.service_load import reporting_load
-    from actors.process.logs import start_logging
+    from actors.broker.clients.admin_client import open_admin
+    from actors.broker.clients.service_load import reporting_load
+    from actors.broker.process.logs import start_logging
     from actors.sinks.queues import SinkQueues
     from actors.sinks.sink import SinkRunner
     from cluster.admin import Admin

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
-from actors.clients.admin_client import open_admin
+from actors.broker.clients.admin_client import open_admin
 from cluster.admin import Admin
 from cluster.client import Client, Notification
 from cluster.conditions import alarms

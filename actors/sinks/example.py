@@ -13,7 +13,7 @@ EXAMPLE = '{"test": true}'
 
 async def send_example(config: Config, name: str, settings: Sink, payload: bytes) -> str:
     """Write encoded attributes to a sink's destination, and describe the success. Raises KittiwakeError."""
-    from actors.clients.admin_client import open_admin
+    from actors.broker.clients.admin_client import open_admin
     from actors.sinks.consumer import UndeliverableError
     from actors.sinks.messages import TEST_PUBLISHER
     from actors.sinks.sink import open_destination

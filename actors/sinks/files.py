@@ -1,6 +1,6 @@
 """Reads the files in which sinks keep their secrets."""
 
-from actors.storage.secret_files import read_setting
+from actors.broker.storage.secret_files import read_setting
 from cluster.config.paths import with_resolved_files
 from cluster.config.pipeline import PipelinePostgres
 from cluster.config.sinks import AppriseSink, PostgresSink, Sink, WebhookSink

@@ -18,9 +18,9 @@ from typing import Any
 import msgspec
 from confluent_kafka import KafkaError, KafkaException, Producer
 
+from actors.broker.storage.secret_files import read_setting
 from actors.sinks.consumer import DeliveryError, Destination, UndeliverableError
 from actors.sinks.messages import IMITATION, message_id, render, values_of
-from actors.storage.secret_files import read_setting
 from cluster.client import Notification
 from cluster.config.sinks import KafkaSink
 from cluster.errors import ConfigError

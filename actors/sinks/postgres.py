@@ -20,6 +20,7 @@ import psycopg
 from psycopg import errors
 from psycopg.conninfo import conninfo_to_dict
 
+from actors.broker.storage.postgres_connection import check_replicated, hang_up
 from actors.sinks.consumer import (
     ERROR_CHARACTERS,
     DeliveryError,
@@ -32,7 +33,6 @@ from actors.sinks.files import url_of
 from actors.sinks.messages import iso_time, values_of
 from actors.sinks.postgres_ledger import Connection, Ledger
 from actors.sinks.postgres_table import Table, prepare_table
-from actors.storage.postgres_connection import check_replicated, hang_up
 from cluster.client import Notification
 from cluster.config.sinks import PostgresSink
 from cluster.errors import ConfigError

@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
-from actors.clients.service_login import internal_client, local_client
+from actors.broker.clients.service_login import internal_client, local_client
+from actors.broker.storage.secret_files import read_setting
 from actors.sinks.alarms import AlarmSource
 from actors.sinks.consumer import MAX_DELIVER, RETRY_S, Consumer, Destination, Progress, Retry
 from actors.sinks.imitations import Imitations
 from actors.sinks.muting import POLL_S, MutingDestination
-from actors.storage.secret_files import read_setting
 from cluster.client import Client, Subscription
 from cluster.client.filters import has_shared_rule, split_rule
 from cluster.conditions.recipients import asks_for_results, expected_conditions, parse_sink_filter

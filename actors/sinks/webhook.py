@@ -11,12 +11,12 @@ from datetime import UTC, tzinfo
 import msgspec
 from multidict import CIMultiDict
 
+from actors.broker.storage.secret_files import read_setting
 from actors.sinks.consumer import Destination
 from actors.sinks.files import url_of
 from actors.sinks.messages import message_id, message_text, values_of
 from actors.sinks.sender import WebhookSender
 from actors.sinks.urls import http_url
-from actors.storage.secret_files import read_setting
 from cluster.client import Notification
 from cluster.config.sinks import WebhookSink
 from cluster.errors import ConfigError

@@ -7,15 +7,15 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from actors.process.child_process import exit_if_hung, ignore_terminal_signals, open_stdin
-from actors.process.priority import give_way
+from actors.broker.process.child_process import exit_if_hung, ignore_terminal_signals, open_stdin
+from actors.broker.process.priority import give_way
 
 
 async def _serve(listener: socket.socket) -> None:
     import msgspec
 
-    from actors.clients.service_load import reporting_load
-    from actors.clients.service_login import local_client
+    from actors.broker.clients.service_load import reporting_load
+    from actors.broker.clients.service_login import local_client
     from actors.web.server import serve_for_ever
     from actors.web.site import Site
     from cluster.config import Config

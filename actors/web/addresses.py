@@ -3,7 +3,7 @@
 import sys
 from typing import TextIO
 
-from actors.clients.service_login import has_secret, has_users, login_hint
+from actors.broker.clients.service_login import has_secret, has_users, login_hint
 from actors.web.console.key import new_key, read_key
 from cluster.config import Config
 

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
 
-from actors.process.child_process import ChildProcess
+from actors.broker.process.child_process import ChildProcess
 from actors.web.listening import listen, page_url, with_api_devices
 from cluster.config import Config
 from cluster.helpers.files import stamp_of

@@ -8,7 +8,7 @@ from collections.abc import Container
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from actors.storage.map_quantities import has_found_quantities
+from actors.broker.storage.map_quantities import has_found_quantities
 from actors.web.about import About
 from actors.web.alarms import Alarms
 from actors.web.conditions import ConditionAlarms

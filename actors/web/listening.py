@@ -6,8 +6,8 @@ import re
 import socket
 from collections.abc import Callable
 
-from actors.listener.certificate_files import read_certificate
-from actors.startup.run_files import running_at
+from actors.broker.listener.certificate_files import read_certificate
+from actors.broker.startup.run_files import running_at
 from actors.web.about import About
 from cluster.client.address import join_address
 from cluster.config import Config, WebSettings

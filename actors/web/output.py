@@ -35,7 +35,7 @@ def open_output(config: Config, max_age_s: float = 0.0) -> Log | None:
     """
     if config.output.path is None:
         return None
-    from actors.storage.output_storage import output_location, output_places
+    from actors.broker.storage.output_storage import output_location, output_places
     from cluster.output.listing import SharedListing
     from cluster.output.manifest import FOLDER
     from cluster.output.reader import Log, log_on

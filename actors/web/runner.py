@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from actors.listener.certificate_files import CertificateFiles
+from actors.broker.listener.certificate_files import CertificateFiles
 from actors.web.listening import BACKLOG
 from cluster.config import TlsFiles
 

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 
 from aiohttp import web
 
-from actors.listener.open_files import allow_open_files
-from actors.process.logs import start_logging
+from actors.broker.listener.open_files import allow_open_files
+from actors.broker.process.logs import start_logging
 from actors.web import guard, visitors
 from actors.web.api import routes as api
 from actors.web.console import routes as console

@@ -9,11 +9,11 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
-from actors.clients.admin_client import open_admin
-from actors.runtime.authenticating import ask_directory
-from actors.storage.database import StoreError
-from actors.storage.shared_store import cached_document
-from actors.storage.stored_users import users_in_force, users_reader
+from actors.broker.clients.admin_client import open_admin
+from actors.broker.runtime.authenticating import ask_directory
+from actors.broker.storage.database import StoreError
+from actors.broker.storage.shared_store import cached_document
+from actors.broker.storage.stored_users import users_in_force, users_reader
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.messages import Users

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from actors.clients.admin_client import open_admin
+from actors.broker.clients.admin_client import open_admin
 from actors.web.files import StaticBody
 from actors.web.site import Site
 from cluster.admin import Admin

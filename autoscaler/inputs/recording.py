@@ -8,7 +8,7 @@ entry per node in `node_*`. A slice's row has the fields of `SliceSignals`, with
 layer with a `load` trigger, the busy fractions hold the load, as the policy saw it.
 
 The schema's metadata holds the format version and the histogram bounds. A reader rejects newer versions and other
-bounds, and ignores unknown columns. `actors/storage/recording.py` reads and writes the files.
+bounds, and ignores unknown columns. `actors/broker/storage/recording.py` reads and writes the files.
 """
 
 import itertools

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 import yaml
 
-from actors.storage.users_file import write_users
+from actors.broker.storage.users_file import write_users
 from bench.autoscale.case import CALIBRATION, Case
 from bench.common.brokers import command_process
 from bench.common.certificates import certificates

@@ -11,8 +11,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from actors.clients.admin_client import open_admin
-from actors.monitoring.status_text import use_of
+from actors.broker.clients.admin_client import open_admin
+from actors.broker.monitoring.status_text import use_of
 from autoscaler.explain import text_of
 from cluster.config import load_config
 from cluster.errors import KittiwakeError

@@ -150,7 +150,7 @@ async def own_broker(
 
 def can_share_process(checkout: Path) -> bool:
     """Return whether the checkout can run several slices in one process. The second name is that before 0.18.0."""
-    return any((checkout / "actors/runtime" / name).is_file() for name in ("local_lanes.py", "handover.py"))
+    return any((checkout / "actors/broker/runtime" / name).is_file() for name in ("local_lanes.py", "handover.py"))
 
 
 def inside(checkout: Path) -> dict[str, Any]:

@@ -36,7 +36,7 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
 
-from actors.listener.open_files import allow_open_files
+from actors.broker.listener.open_files import allow_open_files
 from bench.common.brokers import THIS_CHECKOUT, RunningBroker, command_of, other_broker, own_broker
 from bench.common.environment import environment
 from bench.common.printing import show

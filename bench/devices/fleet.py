@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from actors.storage.users_file import write_users
+from actors.broker.storage.users_file import write_users
 from bench.devices.load import LAST_S, STRIDE, VALUES
 from cluster.users.secrets import stored_secret
 

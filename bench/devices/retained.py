@@ -26,7 +26,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from actors.listener.open_files import allow_open_files
+from actors.broker.listener.open_files import allow_open_files
 from bench.common.brokers import command_of, other_broker
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone

@@ -25,9 +25,9 @@ import time
 from pathlib import Path
 from typing import Any
 
-from actors.clients.admin_client import admin_of
-from actors.edge.control import ask_uplink
-from actors.startup.run_files import running_at
+from actors.broker.clients.admin_client import admin_of
+from actors.broker.edge.control import ask_uplink
+from actors.broker.startup.run_files import running_at
 from bench.common.brokers import command_process
 from bench.common.printing import show
 from bench.common.servers import LOOPBACK, unused_port

@@ -47,8 +47,8 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from actors.listener.open_files import RESERVED, allow_open_files
-from actors.startup.addresses import member_addresses
+from actors.broker.listener.open_files import RESERVED, allow_open_files
+from actors.broker.startup.addresses import member_addresses
 from bench.common.brokers import THIS_CHECKOUT, RunningBroker, can_share_process, command_of, other_broker, own_broker
 from bench.common.environment import environment
 from bench.common.printing import show

@@ -29,7 +29,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from actors.process.priority import give_way
+from actors.broker.process.priority import give_way
 from bench.common.environment import environment
 from bench.common.load import PATIENT
 from bench.common.process import rss_mb, run, slice_pids, wait_until

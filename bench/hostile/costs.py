@@ -28,11 +28,11 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, Final
 
-from actors.clients.service_login import local_client
-from actors.edge.broker import single_process_broker
+from actors.broker.clients.service_login import local_client
+from actors.broker.edge.broker import single_process_broker
+from actors.broker.runtime.garbage import THRESHOLDS
+from actors.broker.storage.users_file import write_users
 from actors.ngsi import server as ngsi
-from actors.runtime.garbage import THRESHOLDS
-from actors.storage.users_file import write_users
 from actors.web import server as web
 from actors.web.console.key import new_key
 from actors.web.site import Site

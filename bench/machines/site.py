@@ -21,9 +21,9 @@ from typing import Any
 import msgspec
 import yaml
 
-from actors.clients.admin_client import read_status
-from actors.monitoring.machine_loss import loss_risks
-from actors.process.process_table import command_of
+from actors.broker.clients.admin_client import read_status
+from actors.broker.monitoring.machine_loss import loss_risks
+from actors.broker.process.process_table import command_of
 from bench.common.brokers import THIS_CHECKOUT, inside
 from bench.common.servers import START_S, PostgresServer, S3Server, find_program, redis_server, s3_server, serving
 from bench.machines.clients import SDK_PORT, USER

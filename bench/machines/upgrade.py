@@ -29,9 +29,9 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from actors.startup.run_record import is_stop_requested, read_record
-from actors.storage.lease import read_lease
-from actors.storage.shared_store import open_store
+from actors.broker.startup.run_record import is_stop_requested, read_record
+from actors.broker.storage.lease import read_lease
+from actors.broker.storage.shared_store import open_store
 from bench.common.brokers import THIS_CHECKOUT
 from bench.fleet.client import MixedClient
 from bench.fleet.ledger import FleetLedger

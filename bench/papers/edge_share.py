@@ -13,9 +13,9 @@ from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 from typing import Any
 
-from actors.edge.broker import single_process_broker
-from actors.edge.settings import load_edge_settings
-from actors.edge.site import LocalUplink
+from actors.broker.edge.broker import single_process_broker
+from actors.broker.edge.settings import load_edge_settings
+from actors.broker.edge.site import LocalUplink
 from bench.papers.measuring import Reading
 from bench.papers.state_filters import crossings
 from cluster.client import Client, Subscription, connect

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from actors.edge.broker import single_process_broker
+from actors.broker.edge.broker import single_process_broker
 from bench.common.brokers import other_broker
 from bench.common.servers import LOOPBACK
 from bench.devices.clients import PersistentClient

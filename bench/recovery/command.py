@@ -127,7 +127,7 @@ def material(options: argparse.Namespace) -> tuple[list[dict[str, Any]], list[st
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]:
-    from actors.clients.admin_client import read_status
+    from actors.broker.clients.admin_client import read_status
     from actors.launch import launch
     from cluster.config import ClientLimits, ClientPort, Config, Layers, RaySettings
 

@@ -25,9 +25,9 @@ import psycopg
 import yaml
 from aiohttp import web
 
-from actors.clients.admin_client import open_admin
-from actors.process.process_table import command_of
-from actors.storage.users_file import write_users
+from actors.broker.clients.admin_client import open_admin
+from actors.broker.process.process_table import command_of
+from actors.broker.storage.users_file import write_users
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from actors.process.process_table import command_of
+from actors.broker.process.process_table import command_of
 from bench.common.process import process_tree, pss_mb
 
 GROWTH_MAX = 0.05

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgpack
 
-from actors.storage.output_writer import OutputWriter
+from actors.broker.storage.output_writer import OutputWriter
 from cluster.config import Config, OutputSettings
 from cluster.messages import AppendOutput, Event, NameOutputClients, OutputState, SealOutput, Stored
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits

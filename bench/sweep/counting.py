@@ -11,9 +11,9 @@ from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from typing import Any
 
-from actors.runtime.lanes import Lanes
-from actors.storage import session_store
-from actors.storage.session_writer import Writer
+from actors.broker.runtime.lanes import Lanes
+from actors.broker.storage import session_store
+from actors.broker.storage.session_writer import Writer
 from cluster.messages import COORDINATOR, EXIT_POINT, Publications
 
 _counts: Counter[str] = Counter()

@@ -51,7 +51,7 @@ OVERLOADED_MEASUREMENTS = 3
 RECONNECT_MS = 8000
 """The time for disconnected clients to return, and for their sessions to follow them, before the next measurement."""
 ANNOUNCE_MS = 1500
-"""The time for a load balancer to notice which machines expect clients (`actors/listener/readiness.py`)."""
+"""The time for a load balancer to notice which machines expect clients (`actors/broker/listener/readiness.py`)."""
 SATURATED = 0.8  # the utilisation above which a connection point slows its clients
 BACKLOGGED = 0.95  # the utilisation above which a backlog would grow during a second measurement
 LEVEL_GAP = 0.05  # a plan is complete when all loads differ by at most this fraction of the mean

@@ -1,7 +1,7 @@
 """Finds out how long messages wait inside the broker, for the health verdict and for the rules' timers.
 
 The time until an acknowledgement would not do, because one subscriber with the policy `block` can prolong it at will.
-Instead, each slice reports the age of its own queues (`actors/runtime/queue_ages.py`). A suspended slice reports
+Instead, each slice reports the age of its own queues (`actors/broker/runtime/queue_ages.py`). A suspended slice reports
 nothing, so its overdue heartbeat counts too.
 
 Publishers wait for the coordinator itself during a start, a takeover and a recovery, and possibly while it waits for

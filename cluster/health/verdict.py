@@ -418,7 +418,7 @@ def start_faults(waiting: Sequence[str], missed: Sequence[str], opened_s: float)
 
 
 def damage_fault(report: object, description: str = "") -> Fault:
-    """Return the verdict on a damaged file, given the path of its report (`actors/storage/damage.py`)."""
+    """Return the verdict on a damaged file, given the path of its report (`actors/broker/storage/damage.py`)."""
     text = description or f"{report} was damaged, and data may be lost (the log has the details)"
     remedy = "copy the file from a backup" if ".parquet." in str(report) else "use `kittiwake restore` with a backup"
     advice = "then" if text.endswith((RECOVERED, REBUILT, SHARED)) else f"then {remedy}, or accept the loss and"

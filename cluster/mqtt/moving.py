@@ -1,7 +1,7 @@
 """Serialises the protocol state of an MQTT connection for another process of the same cluster and version.
 
 The state is pickled, so that a new field cannot be forgotten. Only the objects that all connections share are replaced
-by those of the other process. The bytes must come from a trusted process (`actors/listener/socket_passing.py`).
+by those of the other process. The bytes must come from a trusted process (`actors/broker/listener/socket_passing.py`).
 """
 
 import io

@@ -4,7 +4,7 @@ The interface is small so that tests can substitute a fake (`tests/support/outpu
 operation.
 
 LocalDisk is a local folder. The other implementations are in `remote_disk.py`, `s3.py` and, for PostgreSQL,
-`actors/storage/store_disk.py`. They are imported only when needed, so that taking a lock does not load pyarrow.
+`actors/broker/storage/store_disk.py`. They are imported only when needed, so that taking a lock does not load pyarrow.
 """
 
 import contextlib

@@ -1,6 +1,6 @@
 """The decisions of an uplink, which forwards readings from one broker to another through an outbox on disk.
 
-`kittiwake edge --upstream` and `kittiwake link` share it. `actors/uplink/` provides the sockets and the disk.
+`kittiwake edge --upstream` and `kittiwake link` share it. `actors/broker/uplink/` provides the sockets and the disk.
 
     reading       a reading in transit, and the interface of the privacy rules
     settings      the settings of the connections and of the outbox

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from actors.storage.recording import Recorder
+from actors.broker.storage.recording import Recorder
 from autoscaler.policy_file import load_policy
 from tests.autoscale.run import missed, play
 from tests.autoscale.scenarios import SCENARIOS

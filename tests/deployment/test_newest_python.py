@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from actors.process.extras import RAY_PYTHON
+from actors.broker.process.extras import RAY_PYTHON
 from tests.support.outside import needs_programs
 
 ROOT = Path(__file__).parents[2]

@@ -17,9 +17,9 @@ from pathlib import PurePosixPath
 import click
 import msgspec
 
+from actors.broker.edge.settings import EdgeSettings
 from actors.cli import main
 from actors.commands.settings import sections
-from actors.edge.settings import EdgeSettings
 from autoscaler.policy import ConnectionCount, LayerPolicies, LayerPolicy, MatcherPolicy, ScalingPolicy, SplitMerge
 from bench import headlines
 from cluster import sdk

@@ -8,7 +8,7 @@ import re
 import yaml
 from click.testing import CliRunner
 
-import actors.clients.admin_client
+import actors.broker.clients.admin_client
 from actors.cli import main
 from actors.commands import condition, scale
 from cluster.admin import Admin
@@ -47,7 +47,7 @@ async def test_the_command_line(monkeypatch):
 
     async with LocalCluster() as cluster:
         admin = Admin(lambda asked: asyncio.wrap_future(asyncio.run_coroutine_threadsafe(cluster._ask(asked), loop)))
-        monkeypatch.setattr(actors.clients.admin_client, "open_admin", lambda _: admin)
+        monkeypatch.setattr(actors.broker.clients.admin_client, "open_admin", lambda _: admin)
         monkeypatch.setattr(condition, "chosen_config", lambda _: Config())
         monkeypatch.setattr(scale, "chosen_config", lambda _: Config())
         monkeypatch.setattr(scale, "run", lambda work: asyncio.run(work(None)))  # signals need the main thread

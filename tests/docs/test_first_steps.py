@@ -8,8 +8,8 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
+from actors.broker.edge.broker import single_process_broker
 from actors.cli import main
-from actors.edge.broker import single_process_broker
 from actors.web.listening import USUAL_PORT
 from cluster.config import config_from
 from cluster.config.ports import MQTT_PORT

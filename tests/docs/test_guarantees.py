@@ -31,7 +31,7 @@ SHOWN_BY = {
         ("unit/connection_point/retained/test_capacity", "all_values_are_replaced_at_the_limit_but_no_key_is_added"),
         ("unit/connection_point/delivery/test_notify", "drop_oldest_counts_and_reports_drops_and_blocks_nobody"),
         ("unit/commands/test_sub_pipe", "a_reader_that_stops_is_disconnected"),
-        ("integration/actors/process/test_logs", "every_event_of_a_storm_is_delivered_in_order_or_counted"),
+        ("integration/actors/broker/process/test_logs", "every_event_of_a_storm_is_delivered_in_order_or_counted"),
         ("unit/rules/test_limits", "a_client_stays_within_its_limit_and_is_notified"),
     ],
     "A queue is deleted or expires": [
@@ -59,8 +59,11 @@ SHOWN_BY = {
         ),
         ("unit/mqtt/test_operator_log", "closed_connections_are_logged_once"),
         ("unit/client/test_models", "readings_that_do_not_fit_are_counted_and_logged"),
-        ("integration/actors/storage/contract/test_sessions", "the_oldest_dead_letters_are_deleted_at_the_limit"),
-        ("unit/actors/uplink/test_outbox_file", "only_the_latest_refused_readings_are_kept"),
+        (
+            "integration/actors/broker/storage/contract/test_sessions",
+            "the_oldest_dead_letters_are_deleted_at_the_limit",
+        ),
+        ("unit/actors/broker/uplink/test_outbox_file", "only_the_latest_refused_readings_are_kept"),
         ("integration/links/test_field", "a_message_that_mosquitto_refuses_by_closing_is_set_aside"),
     ],
     "The message needs no acknowledgement": [
@@ -105,12 +108,12 @@ SHOWN_BY = {
     ],
     "A new subscription is not yet known everywhere": [
         ("unit/membership/test_fence", "either_the_store_or_the_machines_keep_it_open"),
-        ("integration/actors/edge/test_health", "a_sink_that_cannot_subscribe_is_given_up_and_reported"),
+        ("integration/actors/broker/edge/test_health", "a_sink_that_cannot_subscribe_is_given_up_and_reported"),
         ("unit/connection_point/test_sources", "awake_waits_for_a_sleeping_source_that_was_cut_off_until_it_returns"),
         ("unit/uplink/test_machine", "a_reading_is_withheld_until_the_uplink_learns_of_the_subscription"),
     ],
     "Stored data is damaged, or replaced by an older copy": [
-        ("integration/actors/edge/test_damage_table", "nothing_is_lost_or_the_status_names_the_file"),
+        ("integration/actors/broker/edge/test_damage_table", "nothing_is_lost_or_the_status_names_the_file"),
         (
             "integration/actors/backup/test_backup",
             "a_subscriber_that_outlives_the_original_misses_nothing_from_the_restored_cluster",

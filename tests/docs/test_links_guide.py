@@ -2,7 +2,7 @@
 
 import yaml
 
-from actors.edge.privacy_file import PrivacyFile
+from actors.broker.edge.privacy_file import PrivacyFile
 from autoscaler.policy_file import policy_of
 from cluster.users.editing import NEW_FILE
 from tests.autoscale.burst import POLICY

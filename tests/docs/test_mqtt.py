@@ -8,7 +8,7 @@ import re
 import pytest
 import yaml
 
-from actors.listener.web_socket import WebSocket
+from actors.broker.listener.web_socket import WebSocket
 from cluster.config import config_from
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.mqtt.packets import PublishPacket

@@ -14,7 +14,7 @@ from confluent_kafka import KafkaError
 from msgspec.structs import asdict
 from yarl import URL
 
-from actors.clients.service_login import local_client
+from actors.broker.clients.service_login import local_client
 from actors.ngsi import queue
 from actors.sinks import kafka, postgres
 from actors.sinks.consumer import Consumer

@@ -10,8 +10,8 @@ import signal
 import psycopg
 import pytest
 
-from actors.clients.admin_client import open_admin
-from actors.storage.session_stores import read_dead_letters
+from actors.broker.clients.admin_client import open_admin
+from actors.broker.storage.session_stores import read_dead_letters
 from bench.common.brokers import command_process
 from bench.common.process import free_ports
 from bench.common.servers import PostgresServer

@@ -8,9 +8,9 @@ from functools import partial
 import msgspec
 import pytest
 
-from actors.edge.control import uplink_flow
-from actors.uplink import connection
-from actors.uplink.running import running_uplink
+from actors.broker.edge.control import uplink_flow
+from actors.broker.uplink import connection
+from actors.broker.uplink.running import running_uplink
 from cluster import connect
 from cluster.links import mqtt_ends
 from cluster.links.directions import Link, LinkOptions

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from msgspec import inspect
 
-from actors.storage import (
+from actors.broker.storage import (
     checksums,
     lease,
     postgres,
@@ -32,9 +32,9 @@ from actors.storage import (
     store,
     store_disk,
 )
-from actors.storage.database import WITH_LOG
-from actors.storage.dead_letter_files import DeadLetters
-from actors.uplink import outbox_file
+from actors.broker.storage.database import WITH_LOG
+from actors.broker.storage.dead_letter_files import DeadLetters
+from actors.broker.uplink import outbox_file
 from actors.web.history import index
 from actors.web.push.records import Phone, PushedAlarm
 from autoscaler.controller import Memory

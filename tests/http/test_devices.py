@@ -7,7 +7,7 @@ import sys
 import aiohttp
 import pytest
 
-from actors.edge.broker import single_process_broker
+from actors.broker.edge.broker import single_process_broker
 from actors.web.child import web_child
 from actors.web.listening import with_api_devices
 from cluster import connect

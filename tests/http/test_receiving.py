@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from actors.storage.users_file import write_users
+from actors.broker.storage.users_file import write_users
 from actors.web.api import receiving
 from tests.support.conversation import conversation
 from tests.support.outside import NODE

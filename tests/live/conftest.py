@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from actors.startup.run_files import forget_run_file, running
+from actors.broker.startup.run_files import forget_run_file, running
 from bench.common.process import free_ports
 from tests.live.ray_nodes import ray_cluster
 from tests.support.installed import account, installation, wheel  # noqa: F401 (fixtures)

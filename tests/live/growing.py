@@ -16,8 +16,8 @@ import time
 from pathlib import Path
 from unittest import mock
 
+from actors.broker.supervision.draining import count_actors
 from actors.launch import launch, prepare_environment
-from actors.supervision.draining import count_actors
 from autoscaler.explain import text_of
 from bench.common.servers import PostgresServer, unused_port
 from cluster import KittiwakeError, connect

@@ -23,10 +23,10 @@ from unittest import mock
 import msgspec
 import yaml
 
-from actors.clients.admin_client import read_status
-from actors.monitoring.machine_loss import loss_risks
-from actors.storage.lease import read_lease
-from actors.storage.shared_store import open_store
+from actors.broker.clients.admin_client import read_status
+from actors.broker.monitoring.machine_loss import loss_risks
+from actors.broker.storage.lease import read_lease
+from actors.broker.storage.shared_store import open_store
 from bench.common.servers import PostgresServer, find_program, s3_server, serving
 from bench.machines import clients
 from bench.machines.hosts import BRIDGE_ADDRESS, Host, isolate

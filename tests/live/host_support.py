@@ -6,8 +6,8 @@ import os
 import signal
 from pathlib import Path
 
-from actors.process.process_table import command_of, with_descendants
-from actors.startup.ray_folder import PREFIX
+from actors.broker.process.process_table import command_of, with_descendants
+from actors.broker.startup.ray_folder import PREFIX
 from bench.common.process import free_ports
 from tests.support.processes import PATIENT, lives
 from tests.support.waiting import wait_for

@@ -4,8 +4,8 @@ import contextlib
 from collections.abc import Iterator
 from typing import Any
 
+from actors.broker.startup.local_ray import without_dashboard
 from actors.launch import prepare_environment
-from actors.startup.local_ray import without_dashboard
 
 
 @contextlib.contextmanager

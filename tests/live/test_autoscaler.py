@@ -8,9 +8,9 @@ import msgspec
 import pytest
 import yaml
 
+from actors.broker.storage.recording import Recording
 from actors.launch import Broker, launch
 from actors.lifecycle.reloading import describe_file, difference_lines, reload_file, reloading
-from actors.storage.recording import Recording
 from autoscaler.policy_file import load_policy
 from cluster import connect
 from cluster.config import ClientPort, Config, Metrics, ProcessSettings, load_config

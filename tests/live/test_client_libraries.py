@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from actors.edge.broker import single_process_broker
+from actors.broker.edge.broker import single_process_broker
 from cluster.config import config_from
 from cluster.connection_point.login.login import Login
 from cluster.connection_point.state.records import Refusal

@@ -9,7 +9,7 @@ import urllib.request
 import psycopg
 import pytest
 
-from actors.process.release import RELEASE
+from actors.broker.process.release import RELEASE
 from bench.common.servers import unused_port
 from bench.fleet.mixed import MixedFleet
 from bench.machines.site import RayCluster

@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from actors.clients.admin_client import read_status
+from actors.broker.clients.admin_client import read_status
 from cluster.config import load_config
 from tests.live.nodes_support import pytestmark  # noqa: F401
 from tests.live.ray_nodes import ray_cluster

@@ -8,8 +8,8 @@ import signal
 from pathlib import Path
 from typing import Any
 
+from actors.broker.storage.session_store import sessions_path
 from actors.launch import Broker, launch
-from actors.storage.session_store import sessions_path
 from bench.common.process import free_ports
 from cluster import Client, Notification, Subscription, connect, parse
 from cluster.config import ClientPort, Config, ProcessSettings

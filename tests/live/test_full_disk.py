@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from actors.process.process_table import with_descendants
+from actors.broker.process.process_table import with_descendants
 from bench.common.brokers import command_process
 from bench.common.servers import unused_port
 from bench.fleet.mixed import MixedFleet

@@ -10,7 +10,7 @@ from collections import defaultdict
 import pytest
 from msgspec.structs import replace
 
-from actors.clients.admin_client import open_admin
+from actors.broker.clients.admin_client import open_admin
 from actors.sinks.supervisor import request_reload, wait_for_start
 from bench.common.brokers import command_process
 from cluster import connect

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from actors.process.process_table import command_of
+from actors.broker.process.process_table import command_of
 from tests.live.host_support import Broker, ray_folders
 from tests.support.processes import lives
 from tests.support.waiting import wait_for

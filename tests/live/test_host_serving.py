@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from actors.process.release import RELEASE
+from actors.broker.process.release import RELEASE
 from tests.live.host_support import Broker, ray_folders
 from tests.support.installed import Account, install, public_folder, site_packages
 from tests.support.waiting import wait_for

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from actors.broker.monitoring.discovery import FILE_NAME
 from actors.launch import launch
-from actors.monitoring.discovery import FILE_NAME
 from cluster.config import ClientPort, Config, Metrics
 from cluster.messages import DATA_LAYERS
 from cluster.metrics.catalogue import AUTOSCALER, GROUPS, METRICS, OUTPUT, PIPELINE, SINKS

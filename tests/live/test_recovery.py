@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from actors.clients.admin_client import read_status
+from actors.broker.clients.admin_client import read_status
 from actors.launch import Broker, launch
 from bench.common.process import free_ports
 from cluster import connect

@@ -8,7 +8,7 @@ import time
 import paho.mqtt.client as paho
 import pytest
 
-from actors.storage.users_file import write_users
+from actors.broker.storage.users_file import write_users
 from tests.support.brokers.listeners import free_ports, trusting
 from tests.support.clients.cli import kittiwake
 from tests.support.processes import Up

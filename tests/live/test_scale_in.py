@@ -12,8 +12,8 @@ import sys
 import msgspec
 import pytest
 
-from actors.clients.admin_client import open_admin
-from actors.listener.client_socket import LINGER_S
+from actors.broker.clients.admin_client import open_admin
+from actors.broker.listener.client_socket import LINGER_S
 from bench.common.brokers import command_process
 from bench.common.process import free_ports
 from bench.fleet.ledger import FleetLedger

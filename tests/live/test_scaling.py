@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from actors.clients.admin_client import open_admin
+from actors.broker.clients.admin_client import open_admin
 from cluster.config import ClientPort, Config, RaySettings
 from cluster.errors import KittiwakeError
 from tests.live.lasting import Lasting, lasting

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from actors.broker.startup.run_files import read_run_file
 from actors.launch import launch
-from actors.startup.run_files import read_run_file
 from bench.common.process import is_actor, started_at
 from cluster.config import ClientPort, Config, ProcessSettings, RaySettings
 from cluster.errors import KittiwakeError
@@ -41,8 +41,8 @@ def test_who_stands_by_takes_over_and_is_made_up_for(tmp_path: Path) -> None:
             # Ray reads its settings on import, so `launch` must import it first.
             from ray.exceptions import RayActorError
 
+            from actors.broker.supervision.processes import actor_class, actor_options
             from actors.slice_actor import SliceActor
-            from actors.supervision.processes import actor_class, actor_options
 
             first = await seen(broker, stands_by)
             waiting = first["coordinator"]["standby_pid"]

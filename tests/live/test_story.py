@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from actors.clients.admin_client import read_status
+from actors.broker.clients.admin_client import read_status
 from bench.common.process import is_actor
 from cluster import connect
 from cluster.config import load_config

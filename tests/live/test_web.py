@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import expect
 
-from actors.clients.admin_client import open_admin
+from actors.broker.clients.admin_client import open_admin
 from bench import viewers
 from cluster import connect
 from cluster.config import load_config

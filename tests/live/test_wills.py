@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from actors.clients.admin_client import open_admin
+from actors.broker.clients.admin_client import open_admin
 from cluster import connect
 from cluster.config import load_config
 from cluster.mqtt.packets import PublishPacket, TopicRequest, Will

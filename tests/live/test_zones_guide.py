@@ -10,7 +10,7 @@ import aiomqtt
 import pytest
 import yaml
 
-from actors.storage.users_file import write_users
+from actors.broker.storage.users_file import write_users
 from cluster.client import connect
 from cluster.config import load_config
 from cluster.users.secrets import stored_secret

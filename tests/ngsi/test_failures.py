@@ -8,7 +8,7 @@ import random
 import aiohttp
 import pytest
 
-from actors.storage.ngsi_key import import_ngsi_key, ngsi_key
+from actors.broker.storage.ngsi_key import import_ngsi_key, ngsi_key
 from cluster.errors import ConfigError
 from tests.ngsi.support import processes
 from tests.support.brokers.edge import edge_broker, edge_config

@@ -41,9 +41,9 @@ import click
 import msgpack
 import yaml
 
+from actors.broker.uplink.connection import Dialer
+from actors.broker.uplink.gateway import running_gateway
 from actors.links.running import LinkSettings, running_link
-from actors.uplink.connection import Dialer
-from actors.uplink.gateway import running_gateway
 from actors.web.site import Site
 from cluster import connect
 from cluster.client.address import parse_url

@@ -17,9 +17,9 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from actors.clients.admin_client import open_admin
-from actors.clients.service_login import local_client
-from actors.storage.users_file import write_users
+from actors.broker.clients.admin_client import open_admin
+from actors.broker.clients.service_login import local_client
+from actors.broker.storage.users_file import write_users
 from actors.web.console.key import read_key
 from bench.common.brokers import command_process
 from bench.common.servers import unused_port

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from actors.broker.storage.output_lock import join_output
+from actors.broker.storage.output_writer import seal_output
 from actors.cli import main
-from actors.storage.output_lock import join_output
-from actors.storage.output_writer import seal_output
 from cluster.config import Config, OutputSettings
 from cluster.output.adopting import Adopted, compact, seal_ended_at
 from cluster.output.disk import LocalDisk

@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from actors.storage.dead_letter_files import DeadLetters
-from actors.storage.session_store import SessionStore
+from actors.broker.storage.dead_letter_files import DeadLetters
+from actors.broker.storage.session_store import SessionStore
 from bench.folds import RULES
 from cluster.connection_point.journal import SaveListening, SaveRule, SaveSession, SaveSubscription
 from cluster.rules import records

@@ -13,7 +13,7 @@ import pytest
 from deltalake import DeltaTable, QueryBuilder
 from pyspark.sql import SparkSession
 
-from actors.storage.output_storage import output_location
+from actors.broker.storage.output_storage import output_location
 from cluster.config import load_config
 from cluster.language.filter import parse
 from cluster.output.disk import open_disk

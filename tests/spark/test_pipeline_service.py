@@ -14,9 +14,9 @@ from collections import Counter
 import pytest
 import yaml
 
-from actors.clients.admin_client import open_admin, read_status
+from actors.broker.clients.admin_client import open_admin, read_status
+from actors.broker.process.child_process import ChildProcess
 from actors.pipeline.places import settings_of, table_statuses
-from actors.process.child_process import ChildProcess
 from bench.common.brokers import command_process
 from bench.common.servers import PostgresServer, unused_port
 from cluster.client import connect

@@ -8,7 +8,7 @@ import sys
 import pyarrow.parquet as pq
 import pytest
 
-from actors.storage.output_storage import open_storage, output_location
+from actors.broker.storage.output_storage import open_storage, output_location
 from cluster.config import load_config
 from cluster.output.disk import open_disk
 from tests.spark import query

@@ -29,7 +29,7 @@ from typing import Any
 
 import pytest
 
-from actors.process.process_table import with_descendants
+from actors.broker.process.process_table import with_descendants
 from tests.support.manual import ROOT
 from tests.support.processes import BENCHMARK_S, TAIL, end
 from tests.support.waiting import wait_for

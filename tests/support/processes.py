@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from actors.process.process_table import listeners, with_descendants
+from actors.broker.process.process_table import listeners, with_descendants
 from bench.common.process import started_at
 from cluster.config import Timing
 from tests.support.waiting import WAIT_LIMIT_S, deadline, wait_for

@@ -4,8 +4,8 @@ import random
 from contextlib import closing
 from unittest.mock import patch
 
-from actors.storage import session_log
-from actors.storage.session_stores import open_sessions
+from actors.broker.storage import session_log
+from actors.broker.storage.session_stores import open_sessions
 from cluster.connection_point import journal
 from cluster.connection_point.journal import (
     ASIDE,

@@ -10,8 +10,8 @@ import msgspec
 import psycopg
 from aiohttp import web
 
+from actors.broker.storage.session_stores import read_dead_letters
 from actors.sinks.sink import SinkRunner
-from actors.storage.session_stores import read_dead_letters
 from cluster.client import Notification, connect
 from cluster.wire.dead_letters import pending_letters
 from tests.support.waiting import deadline, until

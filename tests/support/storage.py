@@ -3,11 +3,11 @@
 from contextlib import closing
 from pathlib import Path
 
+from actors.broker.storage.dead_letter_files import DeadLetters, dead_letters_path
+from actors.broker.storage.postgres import Postgres
+from actors.broker.storage.session_store import SessionStore, sessions_path
+from actors.broker.storage.users_file import write_users
 from actors.commands.top import snapshot
-from actors.storage.dead_letter_files import DeadLetters, dead_letters_path
-from actors.storage.postgres import Postgres
-from actors.storage.session_store import SessionStore, sessions_path
-from actors.storage.users_file import write_users
 from cluster.config import Config, StoreSettings
 from cluster.coordinator.stored_state import Operation, StoredState, encode_operation
 from cluster.messages import CONNECTION_POINT, Install, Member, Peer

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from actors.clients import admin_client
-from actors.startup.run_files import RunFile
+from actors.broker.clients import admin_client
+from actors.broker.startup.run_files import RunFile
 from cluster.admin import Admin, Question
 from cluster.config import STOP_SWAP_STOPS
 from cluster.errors import KittiwakeError

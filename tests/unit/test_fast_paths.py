@@ -9,7 +9,7 @@ from pathlib import Path
 import numpy as np
 import pyarrow as pa
 
-from actors.storage import checksums
+from actors.broker.storage import checksums
 from cluster.client.core.attributes import AttributePacker
 from cluster.client.core.tables import pack_rows
 from cluster.config import MqttSettings
@@ -77,7 +77,7 @@ PATHS = {
     "few live matches": (f"{POINT}/queue/chunk.py", "return self  # all are live"),
     "few drops": (f"{POINT}/queue/drops.py", "drops.counts.get(number, 0) + 1"),
     "quiet readings of an alarm": ("cluster/rules/running.py", "keys.append(key)"),
-    "one database row": ("actors/storage/checksums.py", "database.execute(table.insert_one"),
+    "one database row": ("actors/broker/storage/checksums.py", "database.execute(table.insert_one"),
     # Writing
     "QoS 0 without the queue": (f"{DELIVERY}/notification_writer.py", "outbox.flight.bypass(count)"),
     "QoS 0 direct encoder": ("cluster/mqtt/connection.py", "return direct.encode(payload)"),

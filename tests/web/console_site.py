@@ -9,8 +9,8 @@ import aiohttp
 import msgspec
 import pytest
 
-from actors.clients.service_login import local_client
-from actors.edge.broker import SingleProcessBroker
+from actors.broker.clients.service_login import local_client
+from actors.broker.edge.broker import SingleProcessBroker
 from actors.web import users
 from actors.web.console import routes, sinks, watch
 from actors.web.console.key import new_key

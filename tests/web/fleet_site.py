@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import aiohttp
 import pytest
 
-from actors.storage.users_file import write_users
+from actors.broker.storage.users_file import write_users
 from actors.web import conditions, feed, users, visitors
 from actors.web.history import follower
 from actors.web.site import Site

@@ -7,7 +7,7 @@ import aiohttp
 import yaml
 from playwright.async_api import expect
 
-from actors.storage.users_file import write_users
+from actors.broker.storage.users_file import write_users
 from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row
 from cluster.users.secrets import stored_secret

@@ -5,8 +5,8 @@ import contextlib
 
 import pytest
 
-from actors.clients import service_login
-from actors.listener.certificate_files import read_certificate
+from actors.broker.clients import service_login
+from actors.broker.listener.certificate_files import read_certificate
 from cluster.config import TlsFiles, config_from
 from cluster.errors import KittiwakeError
 from tests.support.users.certificates import Authority

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 import yaml
 
-from actors.storage.users_file import write_users
+from actors.broker.storage.users_file import write_users
 from actors.web.console import health, publications, trying
 from actors.web.console.devices import DevicesScreen
 from actors.web.console.key import new_key

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 from playwright.async_api import expect
 
-from actors.edge.control import UplinkReport, serving_uplink
+from actors.broker.edge.control import UplinkReport, serving_uplink
+from actors.broker.process.logs import LogHandler
 from actors.links.health import links_directory
-from actors.process.logs import LogHandler
 from actors.web.console import sinks, watch
 from cluster.config.logs import LogSettings
 from cluster.errors import KittiwakeError

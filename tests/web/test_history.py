@@ -21,7 +21,7 @@ import aiohttp
 import msgspec
 import pytest
 
-from actors.storage.users_file import write_users
+from actors.broker.storage.users_file import write_users
 from actors.web.history import follower, index, routes
 from actors.web.output import attributes_in
 from actors.web.site import Site

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 from playwright.async_api import expect
 
-from actors.storage.map_quantities import with_map_decision
+from actors.broker.storage.map_quantities import with_map_decision
 from actors.web.console.devices import index as device_index
 from actors.web.console.devices import scanning
 from actors.web.history import index

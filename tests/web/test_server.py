@@ -12,9 +12,9 @@ import aiohttp
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from actors.clients import service_login
+from actors.broker.clients import service_login
+from actors.broker.storage.users_file import write_users
 from actors.commands.certificates import new_certificates
-from actors.storage.users_file import write_users
 from actors.web import feed, files
 from actors.web.guard import visitor_address
 from actors.web.listening import check_page

@@ -8,8 +8,8 @@ import aiohttp
 import msgspec
 import pytest
 
-from actors.clients.service_login import local_client
-from actors.storage.store import CoordinatorStore, store_path
+from actors.broker.clients.service_login import local_client
+from actors.broker.storage.store import CoordinatorStore, store_path
 from actors.web.history import index
 from actors.web.site import Site
 from cluster.coordinator.stored_state import StoredState

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 
-from actors.process.tasks import Tasks
+from actors.broker.process.tasks import Tasks
 from actors.web.api.forms import HttpError
 from actors.web.api.logins import Caller
 from cluster.client import Client

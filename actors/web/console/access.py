@@ -10,7 +10,7 @@ from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from actors.clients.service_login import internal_client
+from actors.broker.clients.service_login import internal_client
 from actors.web.console.key import read_key
 from actors.web.sessions import AccessDenied, WebSession, WebSessions
 from actors.web.site import Site

@@ -5,8 +5,8 @@ The key is kept in the store if the cluster has one, and otherwise in a file tha
 
 import secrets
 
-from actors.storage.database import StoreError
-from actors.storage.shared_store import cached_document, open_store
+from actors.broker.storage.database import StoreError
+from actors.broker.storage.shared_store import cached_document, open_store
 from cluster.config import Config
 from cluster.helpers.files import replace_file
 

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from actors.monitoring.status_text import (
+from actors.broker.monitoring.status_text import (
     OVERLOADED,
     change_of,
     grid_change,

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import msgspec
 from aiohttp import web
 
-from actors.process.logs import AUDIT
+from actors.broker.process.logs import AUDIT
 from actors.web.console.access import ROLE, Caller, Forbidden
 from actors.web.guard import visitor_address
 from cluster.admin import acting_for

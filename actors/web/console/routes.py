@@ -22,7 +22,7 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta
 
-from actors.startup.run_files import running
+from actors.broker.startup.run_files import running
 from actors.web.console import trying, why
 from actors.web.console.access import Access, Caller, Forbidden, Unavailable, error_text
 from actors.web.console.alarms import AlarmsScreen

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from actors.clients.dead_letters import letters_of, obstacles_in, resend_letters
+from actors.broker.clients.dead_letters import letters_of, obstacles_in, resend_letters
 from actors.sinks.example import EXAMPLE, send_example
 from actors.sinks.supervisor import sinks_in_use
 from actors.web.console.access import Caller, Forbidden

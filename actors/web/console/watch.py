@@ -6,8 +6,8 @@ import time
 from collections import deque
 from typing import Final
 
-from actors.clients.admin_client import open_admin
-from actors.edge.control import uplink_report
+from actors.broker.clients.admin_client import open_admin
+from actors.broker.edge.control import uplink_report
 from actors.links.health import link_flows, with_link_faults
 from actors.web.console.overview import FAILING, LoadSample, cluster_screen, sample_of, size_screen
 from actors.web.console.sharing import SharedAnswers

@@ -20,7 +20,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from actors.storage.map_quantities import ALL_FOUND, HISTORY_FOLDER
+from actors.broker.storage.map_quantities import ALL_FOUND, HISTORY_FOLDER
 from actors.web.history.devices import StationPast, Track, changes_of, crossings_of, is_known, past_of, track_of
 from actors.web.history.index import DAY_MS, HistoryIndex, NewReadings, OutputPosition, prepare, transaction
 from actors.web.history.thinning import Chart, chart_of

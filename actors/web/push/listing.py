@@ -6,8 +6,8 @@ from typing import Any
 
 from yarl import URL
 
-from actors.clients.admin_client import open_admin
-from actors.storage.ngsi_key import ngsi_key
+from actors.broker.clients.admin_client import open_admin
+from actors.broker.storage.ngsi_key import ngsi_key
 from actors.web.console.alarms.records import RecordStore
 from actors.web.push.records import Phone, PushRecords
 from cluster.config import Config

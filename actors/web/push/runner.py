@@ -14,12 +14,12 @@ from typing import Any
 
 import msgspec
 
-from actors.clients.admin_client import open_admin
-from actors.clients.service_login import internal_client
+from actors.broker.clients.admin_client import open_admin
+from actors.broker.clients.service_login import internal_client
+from actors.broker.storage.ngsi_key import ngsi_key
 from actors.sinks.alarms import AlarmSource
 from actors.sinks.consumer import MAX_DELIVER, Consumer, Progress
 from actors.sinks.muting import MutingDestination
-from actors.storage.ngsi_key import ngsi_key
 from actors.web.about import About
 from actors.web.conditions import results_filter
 from actors.web.console.alarms.records import RecordStore

@@ -13,9 +13,9 @@ from types import ModuleType
 
 WORKER_SCRIPTS = ("ray_worker.py", "default_worker.py")
 PATCHES: dict[str, dict[str, object]] = {
-    "actors.process.priority": {"give_way": lambda *_: None},
-    "actors.runtime.node": {"waited_for_core_ns": lambda *_: 0},
-    "actors.storage.checked_database": {"RECORD_NS": 0},  # it is compared with a file's time, which is real
+    "actors.broker.process.priority": {"give_way": lambda *_: None},
+    "actors.broker.runtime.node": {"waited_for_core_ns": lambda *_: 0},
+    "actors.broker.storage.checked_database": {"RECORD_NS": 0},  # it is compared with a file's time, which is real
     "cluster.helpers.resources": {
         "usable_cores": lambda: (float(os.environ["SLOW_TIME_CORES"]), time.process_time_ns() // 1000)
     },

@@ -14,7 +14,7 @@ import aiomqtt
 import pytest
 from msgspec.structs import replace
 
-from actors.storage.output_lock import join_output
+from actors.broker.storage.output_lock import join_output
 from cluster import connect
 from cluster.connection_point.past import replays
 from cluster.errors import FilterError, RefusedError

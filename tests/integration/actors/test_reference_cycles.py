@@ -21,17 +21,17 @@ from types import FunctionType
 import pytest
 import uvloop
 
-from actors.edge.control import ask_uplink
-from actors.listener import gathering
-from actors.runtime import lanes
-from actors.uplink import connection
+from actors.broker.edge.control import ask_uplink
+from actors.broker.listener import gathering
+from actors.broker.runtime import lanes
+from actors.broker.uplink import connection
 from cluster.config import LaneSettings, LaneTls, Metrics, RaySettings
 from cluster.messages import CONNECTION_POINT
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import ConnectPacket, DisconnectPacket, PublishPacket
 from cluster.wire.codec import encode_frame
 from cluster.wire.frames import VERSION, Hello
-from tests.integration.actors.listener.one_address import shared_cluster
+from tests.integration.actors.broker.listener.one_address import shared_cluster
 from tests.support.brokers.edge import edge_broker
 from tests.support.brokers.edge_commands import edge, write
 from tests.support.brokers.listeners import SECRET, USERS, files_of, trusting
@@ -193,7 +193,7 @@ def client_visits(config, tls):
 def test_clients_leave_no_cycles(has_tls, kinds, tmp_path, monkeypatch):
     monkeypatch.setattr(gathering, "SILENT_US", -1 << 60)  # so that sockets are polled
     monkeypatch.setattr(gathering.Gathering, "_count_sporadic", lambda *_: True)
-    monkeypatch.setattr("actors.listener.acceptor.REST_S", 0)
+    monkeypatch.setattr("actors.broker.listener.acceptor.REST_S", 0)
     monkeypatch.setattr("cluster.connection_point.login.authentication.REFUSED_MS", 1)
     authority = Authority(tmp_path)
 
@@ -212,7 +212,7 @@ def test_clients_leave_no_cycles(has_tls, kinds, tmp_path, monkeypatch):
             for name in (name for name in visits if name.partition(":")[0] in kinds.split()):
                 with monkeypatch.context() as patch:
                     if name in TIMEOUTS:
-                        patch.setattr(f"actors.listener.{TIMEOUTS[name]}", 0.005)
+                        patch.setattr(f"actors.broker.listener.{TIMEOUTS[name]}", 0.005)
                     found[name] = await garbage_of(functools.partial(come_and_go, visits[name]))
             return found
 

@@ -7,7 +7,7 @@ import pytest
 
 from actors.backup.making import make_backup
 from actors.backup.restoring import restore_backup
-from actors.edge.broker import single_process_broker
+from actors.broker.edge.broker import single_process_broker
 from cluster import connect
 from cluster.config import load_config
 from tests.support.brokers.edge import edge_broker

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from actors.storage.recording import Recording
-from actors.supervision.autoscaling import Autoscaling
+from actors.broker.storage.recording import Recording
+from actors.broker.supervision.autoscaling import Autoscaling
 from autoscaler.policy import ScalingPolicy
 from cluster import connect
 from cluster.config import Metrics

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from actors.clients.admin_client import admin_of
-from actors.runtime.transport import LaneProtocol
-from actors.startup.run_files import RunFile
-from actors.storage.lease import CoordinatorAddress, run_id, write_alive_file
+from actors.broker.clients.admin_client import admin_of
+from actors.broker.runtime.transport import LaneProtocol
+from actors.broker.startup.run_files import RunFile
+from actors.broker.storage.lease import CoordinatorAddress, run_id, write_alive_file
 from bench.common.servers import unused_port
 from cluster.config import ClientPort, Config, MqttSettings, RaySettings
 from cluster.errors import KittiwakeError

@@ -6,9 +6,9 @@ import logging
 import pytest
 from click.testing import CliRunner
 
+from actors.broker.process.logs import account
+from actors.broker.storage import users_file
 from actors.cli import main
-from actors.process.logs import account
-from actors.storage import users_file
 from cluster.client import connect
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, Will
 from cluster.mqtt.reasons import Reason

@@ -10,15 +10,15 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from actors.clients.service_login import read_secret
+from actors.broker.clients.service_login import read_secret
+from actors.broker.startup.owners import ForeignDataError, take_data
+from actors.broker.startup.run_files import RunFile, remove_run_file, write_run_file
+from actors.broker.storage import shared_store
+from actors.broker.storage.database import StoreError
+from actors.broker.storage.shared_store import cached_document, open_store, read_document
+from actors.broker.storage.stored_users import change_users, import_users, local_users_warning, users_reader
+from actors.broker.storage.users_file import write_users
 from actors.commands.user_change import admin_for
-from actors.startup.owners import ForeignDataError, take_data
-from actors.startup.run_files import RunFile, remove_run_file, write_run_file
-from actors.storage import shared_store
-from actors.storage.database import StoreError
-from actors.storage.shared_store import cached_document, open_store, read_document
-from actors.storage.stored_users import change_users, import_users, local_users_warning, users_reader
-from actors.storage.users_file import write_users
 from actors.web.console.key import new_key, read_key
 from actors.web.users import KnownUsers
 from bench.common.servers import unused_port
@@ -139,7 +139,7 @@ def test_errors_about_the_store_explain_what_to_check_and_never_show_the_passwor
     assert "not a valid PostgreSQL URL" in error_of("postgresql://kittiwake:hunter2@[/x")
     for password in ("a@hunter2", "a/hunter2"):
         assert "percent-encode" in error_of(f"postgresql://kittiwake:{password}@127.0.0.1:{unused_port()}/x")
-    monkeypatch.setitem(sys.modules, "actors.storage.postgres", None)
+    monkeypatch.setitem(sys.modules, "actors.broker.storage.postgres", None)
     assert "pip install '.[postgres]'" in error_of(url)
 
 

@@ -10,9 +10,9 @@ import sys
 import pytest
 from click.testing import CliRunner
 
+from actors.broker.startup.starting import listed_as_starting, starting
 from actors.cli import main
 from actors.commands.choosing import chosen_url
-from actors.startup.starting import listed_as_starting, starting
 from cluster import connect
 from cluster.errors import KittiwakeError
 from cluster.uplink.status import _shortened

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from actors.storage.stored_users import users_reader
+from actors.broker.storage.stored_users import users_reader
 from cluster.config import load_config
 from tests.support.clients.cli import kittiwake
 

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from actors.supervision.autoscaling import Autoscaling, read_memory
+from actors.broker.supervision.autoscaling import Autoscaling, read_memory
 from autoscaler.burst import Bursting, Meter
 from autoscaler.decision import Decision, LayerDecision, Stage
 from autoscaler.explain import text_of

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-import actors.storage.output_writer
-from actors.storage.damage import damaged_files
-from actors.storage.output_writer import OutputWriter
+import actors.broker.storage.output_writer
+from actors.broker.storage.damage import damaged_files
+from actors.broker.storage.output_writer import OutputWriter
 from cluster import OverloadedError
 from cluster.client import connect
 from cluster.messages import (
@@ -235,7 +235,7 @@ def test_a_clock_that_is_months_ahead_removes_nothing(
     now_s = time.time()
     row = Row(0, 1, "city", 1, 1, None, round(now_s * 1e6), round(now_s * 1e6), {"no2": 1}, [1], ["lab"])
     write_rows(LocalDisk(tmp_path / "output"), 0, [row])
-    monkeypatch.setattr(actors.storage.output_writer, "TIDY_S", 0.0)
+    monkeypatch.setattr(actors.broker.storage.output_writer, "TIDY_S", 0.0)
     looked: list[int] = []
     real = Tidying.step
 

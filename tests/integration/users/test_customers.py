@@ -2,7 +2,7 @@
 
 import msgspec
 
-from actors.clients.dead_letters import Letter, groups_in, letters_of
+from actors.broker.clients.dead_letters import Letter, groups_in, letters_of
 from cluster.mqtt.packets import PublishPacket
 from cluster.testing import LocalCluster
 from cluster.users.secrets import stored_secret

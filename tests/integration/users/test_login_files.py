@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from actors.listener.certificate_files import CertificateFiles
+from actors.broker.listener.certificate_files import CertificateFiles
+from actors.broker.runtime import file_watch
+from actors.broker.runtime.login_files import LoginFiles
 from actors.ngsi.server import serving
-from actors.runtime import file_watch
-from actors.runtime.login_files import LoginFiles
 from cluster.config import Config, TlsFiles, config_from
 from cluster.config.paths import file_keys
 from cluster.messages import Users

@@ -6,8 +6,8 @@ import re
 
 import pytest
 
-from actors.storage import users_file
-from actors.storage.stored_users import users_in_force, users_reader
+from actors.broker.storage import users_file
+from actors.broker.storage.stored_users import users_in_force, users_reader
 from cluster import connect
 from cluster.errors import KittiwakeError
 from cluster.mqtt.packets import DisconnectPacket

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from actors.storage import users_file
+from actors.broker.storage import users_file
 from cluster import connect
 from cluster.client.address import parse_url, tcp_connector
 from cluster.config import ClientLimits, Config, Layers

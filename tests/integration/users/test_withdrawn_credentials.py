@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from actors.listener import handshakes
-from actors.listener.client_trust import ClientTrust
+from actors.broker.listener import handshakes
+from actors.broker.listener.client_trust import ClientTrust
 from cluster import connect
 from cluster.config import MqttListener, MqttSettings, TlsFiles
 from cluster.errors import KittiwakeError

@@ -7,10 +7,10 @@ from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 
-from actors.storage.checksums import keep_totals, seal
-from actors.storage.commit_records import CommitRecord
-from actors.storage.database import transaction
-from actors.uplink.outbox_file import LAYOUT, OutboxFile
+from actors.broker.storage.checksums import keep_totals, seal
+from actors.broker.storage.commit_records import CommitRecord
+from actors.broker.storage.database import transaction
+from actors.broker.uplink.outbox_file import LAYOUT, OutboxFile
 from cluster.config import config_from
 from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientClosed, ClientConnected
 from cluster.testing.assembly import Assembly
@@ -174,7 +174,7 @@ class MemoryStore(OutboxFile):
 
 
 class UplinkProcess:
-    """Runs an uplink between two brokers, as `actors/uplink/running.py` does.
+    """Runs an uplink between two brokers, as `actors/broker/uplink/running.py` does.
 
     Args:
         parts: Returns the settings, route, source, destination and privacy rules for each start.

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from actors.runtime.start import CLOSING_S
+from actors.broker.runtime.start import CLOSING_S
 from cluster import messages as m
 from cluster.membership.member import DOWNSTREAM
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, COORDINATOR_PEER, EXIT_POINT, Peer

@@ -6,9 +6,9 @@ import json
 import shutil
 import socket
 
-from actors.storage.ngsi_key import ngsi_key
-from actors.storage.session_store import read_dead_letters
-from actors.storage.store import AutoscalerFile
+from actors.broker.storage.ngsi_key import ngsi_key
+from actors.broker.storage.session_store import read_dead_letters
+from actors.broker.storage.store import AutoscalerFile
 from cluster import connect
 from cluster.errors import KittiwakeError
 from cluster.mqtt.packets import PubackPacket, PublishPacket, TopicRequest

@@ -4,8 +4,8 @@ import asyncio
 import contextlib
 import json
 
-from actors.edge.broker import single_process_broker
-from actors.storage import users_file
+from actors.broker.edge.broker import single_process_broker
+from actors.broker.storage import users_file
 from cluster.config import config_from
 from cluster.users.secrets import stored_secret
 from tests.support.waiting import deadline

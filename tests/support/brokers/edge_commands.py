@@ -7,10 +7,10 @@ import json
 import yaml
 from click.testing import CliRunner
 
+from actors.broker.edge.broker import single_process_broker
+from actors.broker.edge.settings import load_edge_settings
+from actors.broker.edge.site import LocalUplink
 from actors.cli import main
-from actors.edge.broker import single_process_broker
-from actors.edge.settings import load_edge_settings
-from actors.edge.site import LocalUplink
 from cluster.config import load_config
 from tests.support.sinks import running
 from tests.support.waiting import deadline

@@ -1,7 +1,7 @@
 """Runs an edge broker with an uplink."""
 
-from actors.uplink.connection import Dialer
-from actors.uplink.gateway import running_gateway
+from actors.broker.uplink.connection import Dialer
+from actors.broker.uplink.gateway import running_gateway
 from cluster.uplink.reading import NoPrivacyRules
 from cluster.uplink.settings import BrokerSettings, DownSettings, OutboxSettings
 

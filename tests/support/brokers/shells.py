@@ -12,13 +12,13 @@ from typing import Any
 
 import msgspec
 
-from actors.clients.admin_client import admin_of
-from actors.runtime.lanes import PeerLink
-from actors.runtime.shell import Shell
-from actors.runtime.start import start_coordinator, start_role
-from actors.runtime.transport import Identity
-from actors.startup.run_files import RunFile
-from actors.storage.store import CoordinatorStore
+from actors.broker.clients.admin_client import admin_of
+from actors.broker.runtime.lanes import PeerLink
+from actors.broker.runtime.shell import Shell
+from actors.broker.runtime.start import start_coordinator, start_role
+from actors.broker.runtime.transport import Identity
+from actors.broker.startup.run_files import RunFile
+from actors.broker.storage.store import CoordinatorStore
 from cluster.config import ClientPort, Config, Layers, Timing
 from cluster.coordinator.machine import Coordinator
 from cluster.membership.member import SliceMember
@@ -84,7 +84,7 @@ class Sockets:
             RunFile("test", 0, *self._address, SECRET.hex(), self.doors, settings=msgspec.to_builtins(self.config))
         )
 
-    # As `actors.runtime.performers.Supervisor`:
+    # As `actors.broker.runtime.performers.Supervisor`:
 
     def spawn(self, peer: Peer, incarnation: int, client_address: str = "", node: str = "", process: str = "") -> None:
         self._do(self._start_role(peer, incarnation, client_address))

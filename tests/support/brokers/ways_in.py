@@ -6,8 +6,8 @@ import json
 import random
 import time
 
-from actors.uplink.connection import Dialer
-from actors.uplink.gateway import running_gateway
+from actors.broker.uplink.connection import Dialer
+from actors.broker.uplink.gateway import running_gateway
 from cluster import connect
 from cluster.readings.json_lines import JsonLinesFile
 from cluster.uplink.reading import NoPrivacyRules

@@ -5,7 +5,7 @@ import json
 import socket
 from pathlib import Path
 
-from actors.listener.client_socket import UNREAD_BYTES
+from actors.broker.listener.client_socket import UNREAD_BYTES
 from cluster.client import connect
 from cluster.client.link import Link
 from cluster.mqtt.packets import Properties, TopicRequest

@@ -1,6 +1,6 @@
 """Takes over, appends to and seals an output log in a store."""
 
-from actors.storage.waiting import once
+from actors.broker.storage.waiting import once
 from cluster.output.manifest import Claim
 from tests.support.output.records import CLIENT, SETTINGS, START_US, record
 

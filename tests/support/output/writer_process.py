@@ -12,7 +12,7 @@ import threading
 
 import msgspec
 
-from actors.storage.output_writer import OutputWriter
+from actors.broker.storage.output_writer import OutputWriter
 from cluster.config import Config, OutputSettings
 from cluster.messages import AppendOutput, Event, NameOutputClients, Stored
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits

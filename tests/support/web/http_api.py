@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 import yaml
 
-from actors.storage.users_file import write_users
+from actors.broker.storage.users_file import write_users
 from actors.web import users
 from actors.web.api import logins
 from actors.web.site import Site

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from actors.listener import client_socket
-from actors.listener.mqtt_socket import READ_BYTES, MqttSocket, WebRules
+from actors.broker.listener import client_socket
+from actors.broker.listener.mqtt_socket import READ_BYTES, MqttSocket, WebRules
 from actors.web import bodies
 from actors.web.api.forms import HttpError
 from cluster.client.core.attributes import AttributePacker

@@ -7,9 +7,9 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from actors.broker.storage.recording import Recorder
+from actors.broker.storage.session_store import delete_sessions
 from actors.demo import proof
-from actors.storage.recording import Recorder
-from actors.storage.session_store import delete_sessions
 from actors.web.console.devices import screen
 from cluster.config import Config, config_from
 from cluster.errors import KittiwakeError

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from actors import slice_actor as module
-from actors.runtime.following import ReplacedError
+from actors.broker.runtime.following import ReplacedError
 from actors.slice_actor import SliceActor
 from cluster.config import Config
 from cluster.errors import KittiwakeError
@@ -27,7 +27,7 @@ class Loading:
         self.started: list[str] = []
         monkeypatch.setattr(module, "_load_matcher", lambda: self._load("matcher"))
         monkeypatch.setattr(module, "_load_output", lambda: self._load("output"))
-        monkeypatch.setattr("actors.runtime.host.start_role", self._start)
+        monkeypatch.setattr("actors.broker.runtime.host.start_role", self._start)
         self.failed: dict[str, Any] = {}
         self.clients = AsyncMock()
         self.prepared, self.left = Mock(), Mock()

@@ -10,14 +10,14 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
+import actors.broker.supervision.autoscaling
 import actors.commands.autoscaler
 import actors.commands.scale
-import actors.supervision.autoscaling
+from actors.broker.storage.recording import Recording
+from actors.broker.storage.store import AutoscalerFile, CoordinatorStore, store_path
+from actors.broker.supervision.autoscaling import Autoscaling, read_memory
 from actors.cli import main
 from actors.launch import follow
-from actors.storage.recording import Recording
-from actors.storage.store import AutoscalerFile, CoordinatorStore, store_path
-from actors.supervision.autoscaling import Autoscaling, read_memory
 from autoscaler.controller import Memory
 from autoscaler.explain import text_of
 from autoscaler.inputs.signals import LAYERS, Signals
@@ -297,7 +297,7 @@ def test_explain_reports_that_the_model_rests_on_the_prior_until_it_has_observed
 def test_an_autoscaler_that_fails_is_restarted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(actors.supervision.autoscaling, "RETRY_S", 0.0)
+    monkeypatch.setattr(actors.broker.supervision.autoscaling, "RETRY_S", 0.0)
     desk = Desk(tmp_path, policy(metrics_interval_s=0.1, evaluate_interval_s=0.1))
     real, calls = desk.signals, 0
 

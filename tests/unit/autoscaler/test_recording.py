@@ -8,7 +8,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from actors.storage.recording import Recorder, Recording, write
+from actors.broker.storage.recording import Recorder, Recording, write
 from autoscaler.inputs.recording import LATER, SCHEMA, RecordingError, rows_of, table_of
 from autoscaler.inputs.signals import BUCKETS, LAYERS, NodeSignals, Signals, SliceSignals, Spread
 
@@ -129,7 +129,7 @@ def test_a_folder_keeps_the_newest_within_its_bound(tmp_path: Path) -> None:
 
 
 def test_an_interval_that_spans_two_batches_is_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("actors.storage.recording.BATCH", 3)
+    monkeypatch.setattr("actors.broker.storage.recording.BATCH", 3)
     source = random.Random(2)
     given = [(float(step), some(source)) for step in range(1, 6)]
     write(tmp_path / "one.parquet", [row for at, signals in given for row in rows_of(at, signals)])

@@ -8,9 +8,9 @@ import yaml
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from actors.broker.storage.recording import Recorder, Recording
 from actors.commands.capacity_plan import plan
 from actors.commands.top_view import TopView, screen
-from actors.storage.recording import Recorder, Recording
 from actors.web.console.overview import cluster_screen, sample_of, size_screen
 from autoscaler.controller import Controller
 from autoscaler.decision_metrics import DecisionMetrics

@@ -12,8 +12,8 @@ from contextlib import ExitStack, closing
 import msgspec
 import pytest
 
-from actors.storage import session_store
-from actors.storage.session_stores import open_sessions
+from actors.broker.storage import session_store
+from actors.broker.storage.session_stores import open_sessions
 from bench.sweep import devices
 from bench.sweep.devices import Devices, topic_of
 from bench.sweep.generator import AT_ONCE

@@ -7,7 +7,7 @@ from dataclasses import make_dataclass
 import pytest
 import uvloop
 
-from actors.clients.dead_letters import letters_of
+from actors.broker.clients.dead_letters import letters_of
 from actors.commands.status import group_lines
 from cluster.config import Config, Durable, Flow, config_from
 from cluster.errors import ConfigError, FilterError, PolicyError, RefusedError
@@ -160,7 +160,7 @@ async def test_ack_refuse_reject_and_dead_letters(monkeypatch):
         assert stream.dropped == client.dropped == {"rejected": 1, "max_deliver": 1}
         letters = [line for disk in session_disks(local).values() for line in disk.dead_letters]
         assert [json.loads(line)["reason"] for line in letters] == ["rejected", "max_deliver"]
-        monkeypatch.setattr("actors.storage.session_stores.read_dead_letters", lambda _: letters)
+        monkeypatch.setattr("actors.broker.storage.session_stores.read_dead_letters", lambda _: letters)
         await local.admin.resend(list(letters_of(Config(), client="billing")))
         assert numbers(await drain(stream)) == numbers([rejected, refused])
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-import actors.clients.admin_client
+import actors.broker.clients.admin_client
 import cluster.client
+from actors.broker.startup.run_files import RunFile, write_run_file
 from actors.cli import main
-from actors.startup.run_files import RunFile, write_run_file
 from cluster.config import ClientPort, Config
 from tests.support.clients.fake_broker import FakeBroker
 
@@ -34,7 +34,7 @@ def asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
         folders.append(config.directory.name)
         return Admin()
 
-    monkeypatch.setattr(actors.clients.admin_client, "open_admin", open_admin)
+    monkeypatch.setattr(actors.broker.clients.admin_client, "open_admin", open_admin)
     return folders
 
 

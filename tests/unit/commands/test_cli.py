@@ -19,18 +19,18 @@ import click
 import pytest
 from click.testing import CliRunner
 
-import actors.clients.admin_client
+import actors.broker.clients.admin_client
 import actors.launch
+from actors.broker.clients.publishing import paced
+from actors.broker.monitoring.status_text import changes, lost_members
+from actors.broker.process.extras import EXTRA_OF, missing_extra
 from actors.cli import ALSO_CALLED, GROUPS, main
-from actors.clients.publishing import paced
 from actors.commands import publish, subscribe
 from actors.commands.completion import SHELLS
 from actors.commands.failures import Interrupted, friendly, show_filter_error
 from actors.commands.operations import describe_history
 from actors.commands.running import run
 from actors.commands.status import describe
-from actors.monitoring.status_text import changes, lost_members
-from actors.process.extras import EXTRA_OF, missing_extra
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
 from cluster.helpers.quantities import duration_text, size_text
 from cluster.readings.times import Times
@@ -612,8 +612,8 @@ def test_pace(monkeypatch: pytest.MonkeyPatch) -> None:
         slept.append(seconds)
         loop.now += seconds
 
-    monkeypatch.setattr("actors.clients.publishing.time", SimpleNamespace(monotonic=loop.time))
-    monkeypatch.setattr("actors.clients.publishing.asyncio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr("actors.broker.clients.publishing.time", SimpleNamespace(monotonic=loop.time))
+    monkeypatch.setattr("actors.broker.clients.publishing.asyncio", SimpleNamespace(sleep=sleep))
 
     async def collect() -> list[tuple[object, float]]:
         times = [50, "no", None, 60, 60.5, True, 55, 80]
@@ -751,7 +751,7 @@ class FakeAdmin:
 @pytest.fixture
 def admin(monkeypatch: pytest.MonkeyPatch) -> FakeAdmin:
     fake = FakeAdmin()
-    monkeypatch.setattr(actors.clients.admin_client, "open_admin", lambda config: fake)
+    monkeypatch.setattr(actors.broker.clients.admin_client, "open_admin", lambda config: fake)
     return fake
 
 

@@ -11,10 +11,10 @@ import click
 import pytest
 
 import cluster.client
+from actors.broker.startup import progress
 from actors.commands import connecting
 from actors.commands.connecting import connected
 from actors.commands.options import ClientOptions
-from actors.startup import progress
 from cluster.client import connect
 from cluster.client.address import trouble_of
 from cluster.errors import ConnectionLostError

@@ -16,7 +16,7 @@ def test_a_silent_broker_is_stalled_and_one_that_is_being_replaced_is_not(monkey
     async def read_status(_):
         raise KittiwakeError("no answer") from cause
 
-    monkeypatch.setattr("actors.clients.admin_client.read_status", read_status)
+    monkeypatch.setattr("actors.broker.clients.admin_client.read_status", read_status)
     monkeypatch.setattr(edge, "running_at", lambda _: SimpleNamespace(config=Config()))
     assert [one.cause for one in edge._broker_findings(tmp_path)[0]] == found
 
@@ -27,6 +27,6 @@ def test_slowed_publishers_are_the_only_warning_of_the_broker(monkeypatch, tmp_p
     async def read_status(_):
         return {"health": [], "warnings": msgspec.to_builtins([Fault("sink", "a", "problem", "", ""), slowed])}
 
-    monkeypatch.setattr("actors.clients.admin_client.read_status", read_status)
+    monkeypatch.setattr("actors.broker.clients.admin_client.read_status", read_status)
     monkeypatch.setattr(edge, "running_at", lambda _: SimpleNamespace(config=Config()))
     assert edge._broker_findings(tmp_path) == ([], [slowed])

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from actors.startup.interrupting import SIGNALS, BrokenOff, call, held
+from actors.broker.startup.interrupting import SIGNALS, BrokenOff, call, held
 from tests.support.waiting import deadline
 
 

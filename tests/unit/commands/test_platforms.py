@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from actors.process import process_table
+from actors.broker.process import process_table
 from tests.support.conversation import conversation
 from tests.support.manual import ROOT
 
@@ -16,7 +16,7 @@ LIKE_MACOS = """
 import mmap, os, select, socket
 os.process_cpu_count = os.cpu_count
 del os.fdatasync, os.sched_getaffinity, select.epoll, socket.TCP_USER_TIMEOUT, mmap.MADV_NOHUGEPAGE
-from actors.process import process_table
+from actors.broker.process import process_table
 process_table.HAS_PROC = False
 """
 LIKE_WINDOWS = """
@@ -63,7 +63,7 @@ async def test_a_reading_travels_from_windows_through_macos_to_windows(tmp_path)
 def test_the_commands_of_a_client_load_on_windows():
     program = """
 from actors.cli import main
-from actors.process.logs import account
+from actors.broker.process.logs import account
 for name in ("pub", "sub", "replay", "condition", "alarm", "top", "scale"):
     main([name, "--help"], standalone_mode=False)
 print(account())

@@ -11,11 +11,11 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-import actors.clients.admin_client
+import actors.broker.clients.admin_client
 import actors.commands.stop
+from actors.broker.startup.run_files import RunFile, read_run_file, run_path, started_at, write_run_file
+from actors.broker.startup.services import Service, service_of, stay_ended
 from actors.cli import main
-from actors.startup.run_files import RunFile, read_run_file, run_path, started_at, write_run_file
-from actors.startup.services import Service, service_of, stay_ended
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 
@@ -40,7 +40,7 @@ def members(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[int]:
                 raise KittiwakeError("the coordinator does not answer")
             return {"coordinator": {"pid": pids[0]}, "members": [{"pid": pid} for pid in pids[1:]]}
 
-    monkeypatch.setattr(actors.clients.admin_client, "open_admin", lambda config: Admin())
+    monkeypatch.setattr(actors.broker.clients.admin_client, "open_admin", lambda config: Admin())
     return pids
 
 

@@ -18,7 +18,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-import actors.clients.admin_client
+import actors.broker.clients.admin_client
 from actors.cli import main
 from actors.commands.broker import summarise
 from actors.commands.status import describe
@@ -291,7 +291,7 @@ def admin(*documents: dict[str, Any] | None) -> Admin:
 
 
 def top(monkeypatch: pytest.MonkeyPatch, *arguments: str, **environment: str) -> Any:
-    monkeypatch.setattr(actors.clients.admin_client, "open_admin", lambda config: Documents(SMALL))
+    monkeypatch.setattr(actors.broker.clients.admin_client, "open_admin", lambda config: Documents(SMALL))
     return CliRunner().invoke(main, ["top", *arguments], env=environment, catch_exceptions=False)
 
 
@@ -315,7 +315,7 @@ def test_once_as_json(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_autoscalers_decisions_are_shown(monkeypatch: pytest.MonkeyPatch) -> None:
     documents = Documents(SMALL)
     documents.decisions = [HELD] * 5 + [DECISION]
-    monkeypatch.setattr(actors.clients.admin_client, "open_admin", lambda config: documents)
+    monkeypatch.setattr(actors.broker.clients.admin_client, "open_admin", lambda config: documents)
     lines = CliRunner().invoke(main, ["top", "--once"], catch_exceptions=False).output.splitlines()
     place = lines.index("decisions")
     assert [line[9:].strip() for line in lines[place + 1 : place + 4]] == [

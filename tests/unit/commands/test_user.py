@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from actors.broker.storage.users_file import locked, write_users
 from actors.commands import user_change
-from actors.storage.users_file import locked, write_users
 from cluster.messages import Definition
 from cluster.users.document import User, decode, read_users
 from cluster.users.secrets import parse_secret

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-import actors.clients.admin_client
+import actors.broker.clients.admin_client
 from actors.cli import main
 from actors.web.console.why import pasted
 from cluster.config import Config
@@ -74,7 +74,7 @@ class FakeAdmin:
 @pytest.fixture
 def admin(monkeypatch: pytest.MonkeyPatch) -> FakeAdmin:
     fake = FakeAdmin()
-    monkeypatch.setattr(actors.clients.admin_client, "open_admin", lambda config: fake)
+    monkeypatch.setattr(actors.broker.clients.admin_client, "open_admin", lambda config: fake)
     return fake
 
 

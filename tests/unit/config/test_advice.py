@@ -10,8 +10,8 @@ from typing import Annotated, Any, Literal, get_args, get_origin
 import msgspec
 import pytest
 
-from actors.edge.privacy_file import PrivacyFile
-from actors.edge.settings import EdgeSettings, load_edge_settings
+from actors.broker.edge.privacy_file import PrivacyFile
+from actors.broker.edge.settings import EdgeSettings, load_edge_settings
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_file import load_policy
 from cluster.config import Config, Settings, load_config, settings_from

@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
+from actors.broker.startup.run_files import ConfigFile, RunFile
 from actors.lifecycle.reloading import _plan, describe_file
-from actors.startup.run_files import ConfigFile, RunFile
 from cluster.config import load_config
 from cluster.config.changes import fingerprints
 from cluster.config.portable import portable

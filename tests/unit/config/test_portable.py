@@ -4,7 +4,7 @@ import msgspec
 import pytest
 from msgspec.structs import fields
 
-from actors.edge.settings import EdgeSettings
+from actors.broker.edge.settings import EdgeSettings
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_file import load_policy
 from cluster.config import Config, Settings, load_config

@@ -5,7 +5,7 @@ import json
 import msgspec
 import pytest
 
-from actors.runtime.transport import FRAME_BYTES
+from actors.broker.runtime.transport import FRAME_BYTES
 from cluster.config import Config, Durable, Flow, FoldingSettings, config_from
 from cluster.config.changes import default_keys, differing, fingerprints, with_current_defaults
 from cluster.connection_point.rules import runner

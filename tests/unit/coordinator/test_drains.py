@@ -13,10 +13,10 @@ from click.testing import CliRunner
 import actors.commands.drain
 import cluster.admin
 import cluster.testing.assembly
+from actors.broker.supervision import draining
+from actors.broker.supervision.growing import Growth
 from actors.cli import main
 from actors.commands.status import machine_lines
-from actors.supervision import draining
-from actors.supervision.growing import Growth
 from autoscaler.decision import Decision
 from autoscaler.inputs.signals import NodeSignals
 from autoscaler.nodes import Demand

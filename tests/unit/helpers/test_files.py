@@ -10,13 +10,13 @@ from contextlib import closing, nullcontext
 
 import pytest
 
-from actors.edge.privacy_file import site_salt
-from actors.storage import recording
-from actors.storage.database import open_database
-from actors.storage.dead_letter_files import DeadLetters
-from actors.storage.ngsi_key import ngsi_key
-from actors.storage.store import AutoscalerFile
-from actors.storage.users_file import write_users
+from actors.broker.edge.privacy_file import site_salt
+from actors.broker.storage import recording
+from actors.broker.storage.database import open_database
+from actors.broker.storage.dead_letter_files import DeadLetters
+from actors.broker.storage.ngsi_key import ngsi_key
+from actors.broker.storage.store import AutoscalerFile
+from actors.broker.storage.users_file import write_users
 from actors.web.console.key import new_key
 from cluster.config import Config
 from cluster.helpers.files import replace_file

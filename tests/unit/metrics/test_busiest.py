@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from click.testing import CliRunner
 
-import actors.clients.admin_client
+import actors.broker.clients.admin_client
 from actors.cli import main
 from cluster.config import Config
 from cluster.messages import (
@@ -147,7 +147,7 @@ def test_the_command(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     result = CliRunner().invoke(main, ["busiest", "--config", str(config)])
     assert result.exit_code == 1
     assert "no cluster 'absent' runs here" in result.output
-    monkeypatch.setattr(actors.clients.admin_client, "open_admin", lambda config: FakeAdmin())
+    monkeypatch.setattr(actors.broker.clients.admin_client, "open_admin", lambda config: FakeAdmin())
     result = CliRunner().invoke(main, ["busiest"])
     assert result.exit_code == 0
     assert [line.split() for line in result.stdout.splitlines()] == [

@@ -11,7 +11,7 @@ from pathlib import Path
 import pyarrow.fs as pafs
 import pytest
 
-from actors.storage.output_lock import join_output
+from actors.broker.storage.output_lock import join_output
 from cluster.config import Config, OutputSettings
 from cluster.output import loss_guard
 from cluster.output.adopting import Adopted, adopt, compact

@@ -2,7 +2,7 @@
 
 import stat
 
-from actors.storage.output_lock import join_output
+from actors.broker.storage.output_lock import join_output
 from cluster.output.reader import open_log
 from tests.support.brokers.edge import edge_config
 from tests.support.output.rows import DAY_US, NOON_US, append, readings

@@ -7,11 +7,11 @@ import time
 
 import pytest
 
-from actors.startup.owners import take_data
-from actors.storage.output_storage import open_storage
-from actors.storage.output_writer import tidy_settings
-from actors.storage.owner_records import output_leases
-from actors.storage.waiting import once
+from actors.broker.startup.owners import take_data
+from actors.broker.storage.output_storage import open_storage
+from actors.broker.storage.output_writer import tidy_settings
+from actors.broker.storage.owner_records import output_leases
+from actors.broker.storage.waiting import once
 from cluster.config import config_from
 from cluster.output import leases
 from cluster.output.disk import LocalDisk
@@ -102,7 +102,7 @@ def test_a_start_on_a_full_disk_succeeds_and_keeps_the_rows(start, monkeypatch):
 
     start("live")
     monkeypatch.setattr(leases, "write_shared", full)
-    monkeypatch.setattr("actors.storage.output_storage.probe_space", lambda _: True)
+    monkeypatch.setattr("actors.broker.storage.output_storage.probe_space", lambda _: True)
     trial = start("trial", retention_bytes=50)
     storage = open_storage(trial)
     storage.take_over(0, Claim("run"), tidy_settings(trial, output_leases(trial, storage.disk)), once).close()

@@ -9,7 +9,7 @@ from typing import Any
 import pyarrow.dataset as ds
 import pytest
 
-from actors.storage.output_writer import OutputWriter, seal_output
+from actors.broker.storage.output_writer import OutputWriter, seal_output
 from cluster.messages import OutputSealed, SealOutput
 from cluster.output import disk as disk_module
 from cluster.output.adopting import adopt
@@ -58,7 +58,7 @@ def test_a_finishing_writer_keeps_its_slot_alive_between_requests(disk: LocalDis
 def test_an_exit_point_deletes_replaced_segments_before_it_ends(
     disk: LocalDisk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_retired: bool
 ) -> None:
-    monkeypatch.setattr("actors.storage.output_writer.TIDY_S", 0.0)
+    monkeypatch.setattr("actors.broker.storage.output_writer.TIDY_S", 0.0)
     failures: list[BaseException] = []
     confirmed: list[int] = []
 

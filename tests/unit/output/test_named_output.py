@@ -4,12 +4,12 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from actors.broker.storage.output_import import _find_source
+from actors.broker.storage.output_lock import join_output
+from actors.broker.storage.output_storage import open_storage
+from actors.broker.storage.waiting import once
 from actors.commands.analyse_options import _locate
 from actors.commands.output import storage_of
-from actors.storage.output_import import _find_source
-from actors.storage.output_lock import join_output
-from actors.storage.output_storage import open_storage
-from actors.storage.waiting import once
 from cluster.config import load_config
 from cluster.output.adopting import STILL_WRITTEN
 from cluster.output.disk import open_disk, write_whole
@@ -157,7 +157,7 @@ def test_a_record_that_could_not_be_removed_is_left_to_the_next_command(tmp_path
 )
 def test_a_log_in_object_storage_is_identified_by_its_server_and_path(tmp_path, monkeypatch, named, is_own):
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:9/")
-    monkeypatch.setattr("actors.storage.output_storage.open_disk", lambda _: open_disk("memory://unused"))
+    monkeypatch.setattr("actors.broker.storage.output_storage.open_disk", lambda _: open_disk("memory://unused"))
     with storage_of(named, configured(tmp_path, "s3://bucket/log?endpoint_override=http://127.0.0.1:9")) as storage:
         assert (str(storage.write_ahead) == f"{tmp_path}/data/output") == is_own
 

@@ -3,8 +3,8 @@
 import contextlib
 import os
 
-from actors.storage.output_storage import LocalOutput
-from actors.storage.waiting import once
+from actors.broker.storage.output_storage import LocalOutput
+from actors.broker.storage.waiting import once
 from cluster.messages import ReadOutput
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.output.adopting import STILL_WRITTEN

@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.storage.output_writer import tidy_settings
+from actors.broker.storage.output_writer import tidy_settings
 from cluster.config import config_from
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import Claim

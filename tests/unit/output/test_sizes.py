@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from actors.storage.output_writer import OutputWriter, give_memory_back
+from actors.broker.storage.output_writer import OutputWriter, give_memory_back
 from cluster.config import Config, OutputSettings
 from cluster.output import decoding
 from cluster.output.adopting import compact
@@ -309,8 +309,8 @@ def test_what_pyarrow_cannot_put_together_is_left_alone(tmp_path: Path, monkeypa
 def test_an_exit_point_tolerates_a_segment_that_it_cannot_merge_and_so_does_its_successor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("actors.storage.output_writer.IDLE_S", 0.001)
-    monkeypatch.setattr("actors.storage.output_writer.TIDY_S", 0.0)
+    monkeypatch.setattr("actors.broker.storage.output_writer.IDLE_S", 0.001)
+    monkeypatch.setattr("actors.broker.storage.output_writer.TIDY_S", 0.0)
     place = tmp_path / "output"
     segments = written(LocalDisk(place), 20, 2).segments()
     damage(place, segments[18])
@@ -333,15 +333,15 @@ def test_an_exit_point_tolerates_a_segment_that_it_cannot_merge_and_so_does_its_
 
 @pytest.mark.full
 def test_what_merging_has_used_is_given_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("actors.storage.output_writer.STEP_S", 0.001)
-    monkeypatch.setattr("actors.storage.output_writer.TIDY_S", 0.0)
+    monkeypatch.setattr("actors.broker.storage.output_writer.STEP_S", 0.001)
+    monkeypatch.setattr("actors.broker.storage.output_writer.TIDY_S", 0.0)
     given = threading.Event()
 
     def give() -> None:
         give_memory_back()
         given.set()
 
-    monkeypatch.setattr("actors.storage.output_writer.give_memory_back", give)
+    monkeypatch.setattr("actors.broker.storage.output_writer.give_memory_back", give)
     written(LocalDisk(tmp_path / "output"), 16, 2)
     config = Config(data_directory=str(tmp_path), output=OutputSettings(path="output"))
     told = _Told()

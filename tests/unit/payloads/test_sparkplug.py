@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from actors.storage.session_store import SessionFiles
+from actors.broker.storage.session_store import SessionFiles
 from cluster.config import Config
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.messages import JournalRestored, Log, RoundEnded, Store, Tick

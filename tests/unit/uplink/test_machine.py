@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.edge.control import uplink_flow
+from actors.broker.edge.control import uplink_flow
 from cluster.health.verdict import faults_of
 from cluster.uplink.destination import LEASE_US
 from cluster.uplink.forms import Route

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from actors.clients.service_login import internal_client
-from actors.storage.store import store_path
+from actors.broker.clients.service_login import internal_client
+from actors.broker.storage.store import store_path
 from actors.web.conditions import result_of, results_filter
 from actors.web.console.alarms.records import FRESH_S, RecordStore
 from actors.web.console.alarms.rules import key_of

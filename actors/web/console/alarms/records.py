@@ -20,8 +20,8 @@ from typing import Any, Final
 
 import msgspec
 
-from actors.clients.service_login import internal_client
-from actors.storage.ngsi_key import ngsi_key
+from actors.broker.clients.service_login import internal_client
+from actors.broker.storage.ngsi_key import ngsi_key
 from actors.web.console.access import Unavailable
 from cluster.client import Client
 from cluster.conditions.definition import UNRESTRICTED

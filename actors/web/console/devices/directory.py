@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from actors.storage.map_quantities import HISTORY_FOLDER
+from actors.broker.storage.map_quantities import HISTORY_FOLDER
 from actors.web.console.devices.index import NAME_CHARACTERS, DeviceIndex, Sighting, transaction
 from actors.web.console.devices.lookup import Groupings
 from actors.web.history import follower

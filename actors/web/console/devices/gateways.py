@@ -5,7 +5,7 @@ import contextlib
 import secrets
 import time
 
-from actors.clients.service_login import internal_client
+from actors.broker.clients.service_login import internal_client
 from actors.web.console.devices.directory import WAIT_LIMIT_S, Directory, kept_since_s
 from actors.web.console.devices.index import DeviceIndex
 from cluster.config import Config

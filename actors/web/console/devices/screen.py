@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 from msgspec import Meta
 
-from actors.process.priority import give_way
+from actors.broker.process.priority import give_way
 from actors.web.console.access import Caller, Forbidden, Unavailable
 from actors.web.console.devices.charts import (
     DeviceChart,

@@ -21,9 +21,9 @@ from actors.backup.databases import copy_databases
 from actors.backup.making import make_backup
 from actors.backup.references import ReferencedFiles, with_data_directory
 from actors.backup.restoring import restore_backup
-from actors.edge.broker import single_process_broker
-from actors.edge.settings import load_edge_settings
-from actors.storage.store import CoordinatorStore
+from actors.broker.edge.broker import single_process_broker
+from actors.broker.edge.settings import load_edge_settings
+from actors.broker.storage.store import CoordinatorStore
 from cluster.client import connect
 from cluster.config import load_config
 from cluster.errors import ConnectionLostError, RefusedError

@@ -10,13 +10,13 @@ import pytest
 
 from actors.backup import databases
 from actors.backup.archive import BackupError
-from actors.storage import database
-from actors.storage.database import BACKUP_MARKER, open_database, transaction
+from actors.broker.storage import database
+from actors.broker.storage.database import BACKUP_MARKER, open_database, transaction
 
 SCHEMA = "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF; CREATE TABLE IF NOT EXISTS t (n INTEGER PRIMARY KEY, b);"
 WRITER = f"""
 import itertools, os, pathlib, sys, time
-from actors.storage.database import open_database, transaction
+from actors.broker.storage.database import open_database, transaction
 files = [open_database(pathlib.Path(sys.argv[1], f"sessions-{{n}}.db"), 1, {SCHEMA!r}, timeout_s=1) for n in range(3)]
 for number in range(1, 100_000):
     for file in files:

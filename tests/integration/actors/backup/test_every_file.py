@@ -16,7 +16,7 @@ import actors.web
 import configs
 from actors.backup.archive import ArchiveWriter
 from actors.backup.references import ReferencedFiles
-from actors.edge.settings import EdgeSettings
+from actors.broker.edge.settings import EdgeSettings
 from bench.common.brokers import KITTIWAKE
 from bench.common.servers import unused_port
 from cluster import connect

@@ -11,10 +11,10 @@ from actors.backup import store
 from actors.backup.archive import BackupError
 from actors.backup.making import make_backup
 from actors.backup.restoring import restore_backup
-from actors.edge.broker import single_process_broker
-from actors.storage import users_file
-from actors.storage.session_stores import read_dead_letters
-from actors.storage.stored_users import users_in_force, users_reader
+from actors.broker.edge.broker import single_process_broker
+from actors.broker.storage import users_file
+from actors.broker.storage.session_stores import read_dead_letters
+from actors.broker.storage.stored_users import users_in_force, users_reader
 from cluster.client import connect
 from cluster.config import load_config
 from cluster.connection_point.journal import DeadLetter, SaveSession

@@ -9,19 +9,19 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from actors.clients import admin_client
-from actors.clients.admin_client import open_admin, read_status
+from actors.broker.clients import admin_client
+from actors.broker.clients.admin_client import open_admin, read_status
+from actors.broker.startup import run_record
+from actors.broker.startup.run_files import RunFile, read_run_file, run_path
+from actors.broker.startup.run_record import LAUNCH, NotRunning, launch_lock, read_record
+from actors.broker.storage.database import StoreUnavailable
+from actors.broker.storage.lease import Candidate, LeaseTable, run_id
+from actors.broker.storage.shared_store import open_store
+from actors.broker.storage.stored_users import change_users
 from actors.commands.broker import Incidents
 from actors.commands.choosing import chosen_url
 from actors.lifecycle import cluster_services, detached
 from actors.lifecycle.cluster_services import ClusterServices
-from actors.startup import run_record
-from actors.startup.run_files import RunFile, read_run_file, run_path
-from actors.startup.run_record import LAUNCH, NotRunning, launch_lock, read_record
-from actors.storage.database import StoreUnavailable
-from actors.storage.lease import Candidate, LeaseTable, run_id
-from actors.storage.shared_store import open_store
-from actors.storage.stored_users import change_users
 from cluster.config import ClientPort, Config, MqttSettings
 from cluster.coordinator.lease import Lease
 from cluster.errors import KittiwakeError
@@ -283,7 +283,7 @@ def test_a_stop_seals_the_output_unless_a_replacement_continues_it(machines, tmp
     def writing_to(name):
         return replace(machines[0].config, output=replace(machines[0].config.output, path=f"file://{tmp_path}/{name}"))
 
-    monkeypatch.setattr("actors.storage.output_writer.seal_output", seal := mock.Mock())
+    monkeypatch.setattr("actors.broker.storage.output_writer.seal_output", seal := mock.Mock())
     monkeypatch.setattr(cluster_services, "kill_self", end := mock.Mock())
     monkeypatch.setattr(run_record, "DEAD_S", 0)
 

@@ -16,16 +16,16 @@ import yaml
 from click.testing import CliRunner
 
 from actors import launch
+from actors.broker.edge.broker import single_process_broker
+from actors.broker.edge.settings import load_edge_settings
+from actors.broker.edge.site import LocalUplink
+from actors.broker.startup.local_ray import UnsuitableRay
+from actors.broker.startup.run_files import read_run_file
+from actors.broker.storage.store import CoordinatorStore, store_path
 from actors.cli import main
 from actors.commands.broker import started_file
-from actors.edge.broker import single_process_broker
-from actors.edge.settings import load_edge_settings
-from actors.edge.site import LocalUplink
 from actors.lifecycle import reloading as module
 from actors.sinks.supervisor import running_sinks
-from actors.startup.local_ray import UnsuitableRay
-from actors.startup.run_files import read_run_file
-from actors.storage.store import CoordinatorStore, store_path
 from cluster import connect
 from cluster.config import load_config
 from cluster.config.changes import differing

@@ -10,10 +10,10 @@ import pytest
 
 from actors.backup.making import make_backup
 from actors.backup.restoring import restore_backup
+from actors.broker.storage.output_writer import OutputWriter
+from actors.broker.storage.session_stores import delete_sessions
+from actors.broker.storage.store import CoordinatorStore, store_path
 from actors.sinks import consumer
-from actors.storage.output_writer import OutputWriter
-from actors.storage.session_stores import delete_sessions
-from actors.storage.store import CoordinatorStore, store_path
 from cluster import OverloadedError, connect
 from cluster.messages import EXIT_POINT
 from cluster.output.disk import LocalDisk, _LocalFile
@@ -105,7 +105,7 @@ async def test_one_step_ends_an_alarm_about_the_output(tmp_path, monkeypatch, ki
             return faults(broker)
 
     scrub = OutputWriter._scrub
-    monkeypatch.setattr("actors.storage.output_writer.IDLE_S", 0.01)
+    monkeypatch.setattr("actors.broker.storage.output_writer.IDLE_S", 0.01)
     await run(3)
     content = (path := next((tmp_path / "output").rglob(kind))).read_bytes()
     path.write_bytes(b"")

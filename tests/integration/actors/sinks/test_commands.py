@@ -10,10 +10,10 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
+from actors.broker.edge.broker import single_process_broker
 from actors.cli import main
 from actors.commands.dead_letters import _readable
 from actors.commands.sink import _show
-from actors.edge.broker import single_process_broker
 from actors.sinks.supervisor import running_sinks
 from cluster.config import load_config
 from cluster.errors import ConfigError

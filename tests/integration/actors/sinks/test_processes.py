@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from actors.clients.dead_letters import letters_of, resend_letters
+from actors.broker.clients.dead_letters import letters_of, resend_letters
 from actors.commands.sink import _read_sinks
 from actors.sinks import alarms, consumer, sink
 from actors.sinks.postgres import PostgresDestination

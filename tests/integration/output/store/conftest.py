@@ -6,13 +6,13 @@ import uuid
 import psycopg
 import pytest
 
-from actors.storage import output_writer, store_output
-from actors.storage.store_output import StoreOutput
+from actors.broker.storage import output_writer, store_output
+from actors.broker.storage.store_output import StoreOutput
 from cluster.config import Config, OutputSettings, StoreSettings
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import ObjectStorageError
 from cluster.output.s3 import S3Disk
-from tests.integration.actors.storage.contract.conftest import proxy, quick_retries  # noqa: F401
+from tests.integration.actors.broker.storage.contract.conftest import proxy, quick_retries  # noqa: F401
 from tests.support.output.disks import Disk, _Node
 
 
@@ -69,7 +69,7 @@ def quick_steps(monkeypatch):
 def bucket(monkeypatch):
     """The storage behind every `s3://` URI."""
     bucket = Bucket()
-    monkeypatch.setattr("actors.storage.output_storage.open_disk", lambda _: bucket)
+    monkeypatch.setattr("actors.broker.storage.output_storage.open_disk", lambda _: bucket)
     monkeypatch.setattr("actors.web.output._listings", {})
     return bucket
 

@@ -5,8 +5,8 @@ import contextlib
 import time
 from types import SimpleNamespace
 
-from actors.storage import output_writer
-from actors.storage.output_writer import OutputWriter
+from actors.broker.storage import output_writer
+from actors.broker.storage.output_writer import OutputWriter
 from actors.web.history import follower
 from cluster.messages import AppendOutput
 from cluster.output import listing

@@ -11,9 +11,9 @@ import uuid
 import psycopg
 import pytest
 
+from actors.broker.runtime import start
+from actors.broker.storage import store_disk, waiting
 from actors.commands.status import output_line
-from actors.runtime import start
-from actors.storage import store_disk, waiting
 from cluster.client import connect
 from cluster.config import ClientPort, Config, Layers, OutputSettings, StoreSettings
 from cluster.messages import EXIT_POINT, Peer
@@ -23,7 +23,7 @@ from cluster.output.payloads import original_payloads
 from cluster.output.reader import log_on
 from cluster.output.verify import verify
 from cluster.wire.content import payload_attributes
-from tests.integration.actors.storage.contract.conftest import small_disk  # noqa: F401
+from tests.integration.actors.broker.storage.contract.conftest import small_disk  # noqa: F401
 from tests.integration.output.store.conftest import commits_delayed
 from tests.support.brokers.shells import PATIENT, Sockets
 from tests.support.metrics.verdict import waiting_lines

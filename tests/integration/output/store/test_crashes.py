@@ -12,10 +12,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.storage import store_output
-from actors.storage.database import Fenced
-from actors.storage.store_disk import StoredFiles
-from actors.storage.waiting import StoreWait, once
+from actors.broker.storage import store_output
+from actors.broker.storage.database import Fenced
+from actors.broker.storage.store_disk import StoredFiles
+from actors.broker.storage.waiting import StoreWait, once
 from cluster.messages import ReadOutput
 from cluster.output import slot_writer, tidying
 from cluster.output.disk import LocalDisk

@@ -5,7 +5,7 @@ import uuid
 
 import pytest
 
-from actors.storage.waiting import once
+from actors.broker.storage.waiting import once
 from cluster.output.disk import LocalDisk, open_disk, write_whole
 from cluster.output.manifest import slot_folder
 from tests.support.output.disks import Disk

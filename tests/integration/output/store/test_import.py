@@ -6,10 +6,10 @@ import tarfile
 
 import pytest
 
-from actors.storage.output_import import import_output
-from actors.storage.output_lock import join_output
-from actors.storage.output_storage import open_storage
-from actors.storage.output_writer import seal_output
+from actors.broker.storage.output_import import import_output
+from actors.broker.storage.output_lock import join_output
+from actors.broker.storage.output_storage import open_storage
+from actors.broker.storage.output_writer import seal_output
 from cluster.config import Config, OutputSettings, StoreSettings
 from cluster.output.adopting import seal_ended
 from cluster.output.disk import LocalDisk

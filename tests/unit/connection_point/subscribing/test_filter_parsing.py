@@ -7,7 +7,7 @@ import queue
 import pytest
 from msgspec.structs import replace
 
-from actors.runtime.filter_worker import Worker
+from actors.broker.runtime.filter_worker import Worker
 from bench.hostile.attacks import costly_filters
 from cluster.config import Config
 from cluster.connection_point.filters.filter_task import FilterTask

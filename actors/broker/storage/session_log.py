@@ -1,0 +1,243 @@
+"""Decides what each commit of a session store writes: one record to its log, and sometimes a slice of a checkpoint.
+
+Most writes replace or delete what was written moments before. A commit therefore inserts them as one *record* into
+the table `session_log`, and a *checkpoint* later gives the other tables their net effect (`net_effect.py`). The log is
+a table, and not a file, so it has the store's transactions, checksums, fencing and replication.
+
+The invariant: after every commit, applying the whole log to the tables gives the state that was confirmed.
+
+A checkpoint begins when the log is large enough. It first writes the net effect of the records so far, and then
+deletes these records, oldest first. Each following commit carries one slice of that work in its own transaction, so a
+checkpoint needs no thread and no sync. Opening and closing the store empty the log in one transaction.
+
+Four kinds of write reach the tables at once:
+
+    those that TAGS lacks                  no record touches their tables
+    a large Append, which is not logged    it would be written twice; it is logged if a record might override it
+    a deletion of a backlog, also logged   it frees space, which a full disk may need before the next checkpoint
+    a batch as large as a whole log        it empties the log in the same transaction, which keeps the log bounded
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from actors.broker.storage.net_effect import NetEffect
+from cluster.connection_point import journal
+from cluster.connection_point.journal import Append, Discard, DiscardAside, EndSession, Write
+
+TAGS: Final[dict[type, int]] = {
+    journal.SaveSession: 1,
+    journal.SaveDeliveries: 2,
+    journal.SaveMarks: 3,
+    journal.ForgetMarks: 4,
+    journal.EndSession: 5,
+    journal.SaveSubscription: 6,
+    journal.RemoveSubscription: 7,
+    journal.SaveRule: 8,
+    journal.RemoveRule: 9,
+    journal.Append: 10,
+    journal.Discard: 11,
+    journal.DiscardAside: 12,
+    journal.SaveWatermarks: 13,
+    journal.RemovePublisher: 14,
+    journal.SaveListening: 15,
+}
+"""The logged kinds of write. A record is the MessagePack array (one tag byte per write, the writes as arrays).
+
+A logged write is confirmed before the tables see it, so it must never have a value that they refuse.
+"""
+
+LOG_BYTES_MIN = 4 << 20
+LOG_BYTES_PER_ROW = 4096
+"""A checkpoint is due at this size of the log for each row that it writes, so that rows recur several times."""
+REPLAY_BYTES_MAX = 8 << 20
+"""A checkpoint is also due when the log and its rows add up to this, which bounds the memory and a start's replay."""
+ROW_BYTES = 256
+"""A row counts as this many bytes, because writing it to SQLite takes as long as replaying them."""
+WRITE_BYTES = 64
+"""The same for decoding one write of a record."""
+CARRIED_MAX = 20_000
+"""Up to this many watermarks go from a checkpoint into the next record, instead of to their table.
+
+Every connection point has a watermark for nearly every device, and few of them recur within one log.
+"""
+SLICE_BYTES = 64 << 10
+PACE = 2
+"""A slice grows by this multiple of what a commit adds, so that a checkpoint outruns any load."""
+RECENT_COMMITS = 16
+"""That amount is averaged over about this many commits. Otherwise one large commit, such as that of the marks of moving
+subscribers, would put the whole checkpoint into the next one."""
+LARGE_APPEND_BYTES = 32 << 10
+
+_QUEUE_KINDS: Final = frozenset({Append, Discard, DiscardAside, EndSession})
+_encode = msgspec.msgpack.Encoder().encode
+_decode_record = msgspec.msgpack.Decoder(tuple[bytes, list[msgspec.Raw]]).decode
+_DECODERS: Final[dict[int, Callable[[msgspec.Raw], Any]]] = {
+    tag: msgspec.msgpack.Decoder(kind).decode for kind, tag in TAGS.items()
+}
+
+
+class Commit(NamedTuple):
+    """One transaction of a store."""
+
+    writes: Sequence[Write]
+    """To apply to the tables."""
+    record: tuple[int, bytes] | None = None
+    """A row to insert into the log. The number 1 begins a log."""
+    obsolete: int = 0
+    """The records up to this number are deleted."""
+    ends_log: bool = False
+    """Whether the whole log is deleted, so that releases without one can open the store again."""
+
+
+def replay(records: Iterable[bytes]) -> Commit:
+    """Return the commit that moves a log's records, given in order, to the tables. Raises ValueError."""
+    effect = NetEffect()
+    for record in records:
+        try:
+            tags, writes = _decode_record(record)
+            effect.add([_DECODERS[tag](write) for tag, write in zip(tags, writes, strict=True)])
+        except (msgspec.DecodeError, KeyError, TypeError) as error:
+            raise ValueError(f"a record of the log cannot be decoded: {error!r}") from error
+    return Commit([write for write, _, _ in effect.writes()], ends_log=True)
+
+
+class SessionLog:
+    """The log of one open store, which starts empty.
+
+    The methods call `commit`, and change nothing if it raises. The same call then leads to the same transaction.
+
+    Args:
+        backlogs: The last position in the table `segments` of each session that has rows there.
+        row_bytes: What a row counts as in this store.
+    """
+
+    def __init__(self, backlogs: Iterable[tuple[int, int]] = (), row_bytes: int = ROW_BYTES) -> None:
+        self._row_bytes = row_bytes
+        self._backlogs = dict(backlogs)
+        self._growth = 0  # what the recent commits have added on average, in bytes
+        self._reset()
+
+    def _reset(self) -> None:
+        self._number = 0  # of the last record
+        self._effect = NetEffect()  # of the records that no checkpoint has taken yet
+        self._size = 0  # of those records, in bytes
+        self._cuts: list[int] = []  # the number of the record that ends each SLICE_BYTES of them
+        self._checkpoint: NetEffect | None = None  # of the earlier records, until the last of them is deleted
+        self._steps: Iterator[tuple[Write | int, int]] = iter(())  # what remains of that checkpoint, with each cost
+        self._slice = Commit(())  # the steps that the next record takes along
+        self._carried: list[Write] = []  # the watermarks with which it begins; `_effect` has them already
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._number
+
+    def write(self, writes: Sequence[Write], commit: Callable[[Commit], None]) -> None:
+        """Make the writes durable with one call of `commit`."""
+        logged, direct = self._split(writes)
+        if not logged:
+            self._commit(Commit(direct), commit)
+            return
+        recorded = [*self._carried, *logged]
+        record = _encode((bytes(map(TAGS.__getitem__, map(type, recorded))), recorded))
+        rows, size = self._effect.rows, len(record) + WRITE_BYTES * len(logged)
+        if size >= LOG_BYTES_MIN:
+            self._empty_with(writes, commit)
+            return
+        self._commit(Commit([*self._slice.writes, *direct], (self._number + 1, record), self._slice.obsolete), commit)
+        self._number += 1
+        self._effect.add(logged)
+        self._size += size
+        if self._size >= SLICE_BYTES * (len(self._cuts) + 1):
+            self._cuts += [self._number] * (self._size // SLICE_BYTES - len(self._cuts))
+        growth = size + self._row_bytes * max(self._effect.rows - rows, 0)
+        if not self._carried:  # they say nothing about the load, and would make the next slices long
+            self._growth += (growth - self._growth) // RECENT_COMMITS
+        self._carried = []
+        if self._checkpoint is not None and self._size >= LOG_BYTES_MIN:  # the next log is running ahead
+            self._growth = max(self._growth, growth * self._size // LOG_BYTES_MIN)
+        if self._checkpoint is None and self._is_checkpoint_due:
+            self._checkpoint = self._effect
+            self._steps = _steps(self._effect, [*self._cuts, self._number], self._row_bytes)
+            self._effect, self._size, self._cuts = NetEffect(), 0, []
+            if self._checkpoint.watermarks <= CARRIED_MAX:
+                self._carried = self._checkpoint.take_watermarks()
+                self._effect.add(self._carried)
+        if self._checkpoint is not None:
+            self._take_slice(SLICE_BYTES + PACE * self._growth)
+
+    def empty(self, commit: Callable[[Commit], None]) -> None:
+        """Move the whole log to the tables, with at most one call of `commit`."""
+        if not self.is_empty:
+            self._empty_with((), commit)
+
+    def _empty_with(self, writes: Sequence[Write], commit: Callable[[Commit], None]) -> None:
+        logged = [write for effect in self._effects for write, _, _ in effect.writes()]
+        self._commit(Commit([*logged, *writes], ends_log=not self.is_empty), commit)
+        self._reset()
+
+    @property
+    def _effects(self) -> tuple[NetEffect, ...]:
+        return (self._effect,) if self._checkpoint is None else (self._checkpoint, self._effect)
+
+    @property
+    def _is_checkpoint_due(self) -> bool:
+        watermarks, size = self._effect.watermarks, self._size
+        carried = watermarks if watermarks <= CARRIED_MAX else 0
+        rows = self._effect.rows - carried
+        replay_bytes = size + (rows + carried // 2) * self._row_bytes  # a watermark's row is small
+        return size >= max(LOG_BYTES_MIN, rows * LOG_BYTES_PER_ROW) or replay_bytes >= REPLAY_BYTES_MAX
+
+    def _split(self, writes: Sequence[Any]) -> tuple[list[Write], list[Write]]:
+        """Return the writes for the record, and those for the tables."""
+        logged: list[Write] = []
+        direct: list[Write] = []
+        batch: NetEffect | None = None  # the effect of the first `known` logged writes; only a large Append needs it
+        known = 0
+        for write in writes:
+            kind = type(write)
+            if kind is Append and len(write.entries) >= LARGE_APPEND_BYTES:
+                batch = batch or NetEffect()
+                batch.add(one for one in logged[known:] if type(one) in _QUEUE_KINDS)
+                known = len(logged)
+                (logged if any(one.overrides(write) for one in (*self._effects, batch)) else direct).append(write)
+            elif kind in _QUEUE_KINDS:
+                logged.append(write)
+                if kind is not Append and write.session in self._backlogs:
+                    direct.append(write)
+            else:
+                (logged if kind in TAGS else direct).append(write)
+        return logged, direct
+
+    def _commit(self, one: Commit, commit: Callable[[Commit], None]) -> None:
+        commit(one)
+        backlogs = self._backlogs
+        for write in one.writes:
+            if type(write) is Append:
+                backlogs[write.session] = max(write.last, backlogs.get(write.session, 0))
+            elif type(write) is EndSession or (type(write) is Discard and write.upto >= backlogs.get(write.session, 0)):
+                backlogs.pop(write.session, None)
+
+    def _take_slice(self, budget: int) -> None:
+        writes: list[Write] = []
+        obsolete = 0
+        for step, cost in self._steps:
+            if isinstance(step, int):
+                obsolete = step
+            else:
+                writes.append(step)
+            if (budget := budget - cost) <= 0:
+                break
+        self._slice = Commit(writes, obsolete=obsolete)
+        if not (writes or obsolete):
+            self._checkpoint = None
+
+
+def _steps(effect: NetEffect, cuts: list[int], row_bytes: int) -> Iterator[tuple[Write | int, int]]:
+    """Yield a checkpoint's writes, and then the numbers up to which records are deleted, each with its cost."""
+    for write, rows, size in effect.writes():
+        yield write, rows * row_bytes + size
+    for number in cuts:
+        yield number, SLICE_BYTES

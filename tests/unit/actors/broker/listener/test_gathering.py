@@ -1,0 +1,289 @@
+"""Which client reads are batched, and which reach the state machine immediately."""
+
+import asyncio
+from itertools import count
+
+import pytest
+
+from actors.broker.listener.backlog import CLIENT_BYTES
+from actors.broker.listener.gathering import (
+    BACKLOG_PAUSE_US,
+    BACKLOG_US,
+    MANY_READS,
+    SMALL_BYTES,
+    TURN_BYTES,
+    TURN_READS,
+    TURN_US,
+    Gathering,
+    Pace,
+)
+from cluster.messages import ClientBytes, ClientReads
+from tests.support.conversation import simulated
+
+NOW_US = 10_000_000
+
+
+async def busy(wait_ms=1):
+    """Return a read batcher with 400 clients, the last of which have just sent data, and its list of events."""
+    events = []
+    gathering = Gathering(events.append, lambda *_: None)
+    gathering.wait_ms = wait_ms
+    for number in range(400):
+        gathering.take(ClientBytes(number, b"login", 0))
+    for number in range(399 - MANY_READS, 400):
+        gathering.take(ClientBytes(number, b"reading", NOW_US))
+    await asyncio.sleep(0.002)  # the loop runs timers in the order of their times
+    events.clear()
+    return gathering, events
+
+
+@simulated
+async def test_sporadic_reads_come_as_a_batch_when_their_time_is_over():
+    gathering, events = await busy()
+    reads = [ClientBytes(number, b"reading", NOW_US) for number in range(3)]
+    for read in reads:
+        gathering.take(read)
+    assert not events
+    await asyncio.sleep(0.002)
+    assert events == [ClientReads(reads)]
+
+
+@simulated
+async def test_a_burst_is_read_without_waiting_one_batch_per_turn():
+    gathering, events = await busy()
+    gathering.wait_ms = 100_000
+    reads = [ClientBytes(number, b"reading", NOW_US) for number in range(TURN_READS + 2)]
+    for read in reads:
+        gathering.take(read)
+    await asyncio.sleep(0)
+    assert events == [ClientReads(reads[:-2])]
+    await asyncio.sleep(0)
+    assert events[1:] == [ClientReads(reads[-2:])]
+
+
+@simulated
+async def test_behind_a_backlog_a_clients_reads_are_joined_and_turns_are_bounded_in_bytes():
+    gathering, events = await busy()
+    for data in (b"a" * 100, b"b" * 100):
+        for number in range(300):
+            gathering.take(ClientBytes(number, data, NOW_US))
+    assert not events
+    for _ in range(2):
+        await asyncio.sleep(0)
+    joined = [ClientBytes(number, b"a" * 100 + b"b" * 100, NOW_US) for number in range(300)]
+    assert events == [ClientReads(joined[: TURN_BYTES // 200]), ClientReads(joined[TURN_BYTES // 200 :])]
+
+
+@pytest.mark.parametrize(
+    ("wait_ms", "read"),
+    [
+        pytest.param(1, ClientBytes(0, bytes(SMALL_BYTES + 1), NOW_US), id="large"),
+        pytest.param(1, ClientBytes(399, b"next", NOW_US + 5000), id="soon after its last"),
+        pytest.param(1, ClientBytes(0, b"\x40\2\0\1" * 50, NOW_US), id="many PUBACKs"),
+        pytest.param(1, ClientBytes(400, b"login", NOW_US), id="its first"),
+        pytest.param(1, ClientBytes(0, b"reading", NOW_US + 200_000), id="quiet again"),
+        pytest.param(1, ClientBytes(0, b"reading", NOW_US - 1_000_000), id="the clock was set back"),
+        pytest.param(0, ClientBytes(0, b"reading", NOW_US), id="switched off"),
+    ],
+)
+@simulated
+async def test_other_reads_do_not_wait(wait_ms, read):
+    gathering, events = await busy(wait_ms)
+    gathering.take(read)
+    assert events == [read]
+
+
+@simulated
+async def test_only_the_first_puback_after_a_delayed_read_waits():
+    gathering, _ = await busy()
+    assert [gathering.take(ClientBytes(399, b"\x40\2\0\1", NOW_US + 5000)) for _ in range(2)] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("pace", "pubacks", "awaited", "is_held"),
+    [
+        (Pace.SATURATED, 12, {}, True),
+        (Pace.NORMAL, 12, {}, False),
+        (Pace.SATURATED, 12, {0: None}, False),
+        (Pace.SATURATED, 2, {}, False),
+        (Pace.SATURATED, 41, {}, False),
+    ],
+)
+@simulated
+async def test_a_saturated_process_reads_a_subscribers_pubacks_with_its_round(pace, pubacks, awaited, is_held):
+    gathering, _ = await busy()
+    gathering.pace, gathering.awaited = pace, awaited
+    assert gathering.take(ClientBytes(0, b"\x40\2\0\1" * pubacks, 1000)) == is_held
+
+
+@simulated
+async def test_a_waiting_read_comes_before_its_clients_next_one_and_before_its_end():
+    gathering, events = await busy()
+    reads = [ClientBytes(0, b"first", NOW_US), ClientBytes(0, b"second", NOW_US), ClientBytes(1, b"last", NOW_US)]
+    for read in reads:
+        gathering.take(read)
+    gathering.closed(1)
+    await asyncio.sleep(0.002)
+    assert events == reads
+
+
+@pytest.mark.parametrize(("pace", "batches"), [(Pace.NORMAL, 1), (Pace.SATURATED, 0)])
+@simulated
+async def test_a_saturated_process_has_longer_rounds(pace, batches):
+    gathering, events = await busy(8)
+    await asyncio.sleep(0.01)
+    events.clear()
+    gathering.pace = pace
+    gathering.take(ClientBytes(0, b"reading", NOW_US))
+    await asyncio.sleep(0.016)
+    assert len(events) == batches
+    await asyncio.sleep(0.016)
+    assert len(events) == 1
+
+
+@simulated
+async def test_saturation_does_not_delay_a_lone_message():
+    gathering = Gathering((events := []).append, lambda *_: None)
+    gathering.wait_ms, gathering.pace = 8, Pace.SATURATED
+    reads = [ClientBytes(0, b"reading", NOW_US + 1_000_000 * second) for second in range(3)]
+    assert not any(map(gathering.take, reads))
+    assert events == reads
+
+
+@simulated
+async def test_where_messages_are_expensive_a_turn_takes_only_as_many_as_fit_its_time(monkeypatch):
+    events = []
+    gathering = Gathering(events.append, lambda *_: None)
+    gathering.wait_ms, gathering.turn_us = 1, 50_000
+    monkeypatch.setattr("actors.broker.listener.gathering.perf_counter_ns", count(step=500_000_000).__next__)
+    reads = [ClientBytes(number, b"reading", NOW_US + 20_000 * number) for number in range(300)]
+    for read in reads:
+        gathering.take(read)
+    assert events == reads[:3]
+    await asyncio.sleep(0.01)
+    assert [len(batch.reads) for batch in events[3:]] == [256, 25, 8, 8]
+    assert [read for batch in events[3:] for read in batch.reads] == reads[3:]
+
+
+@pytest.mark.parametrize(
+    ("pace", "read_us", "largest"),
+    [(Pace.NORMAL, 100, 256), (Pace.SATURATED, 1000, 256), (Pace.SATURATED, 100, 500), (Pace.SATURATED, 40, 1024)],
+)
+@simulated
+async def test_a_saturated_process_takes_as_many_reads_as_fit_a_turn(monkeypatch, pace, read_us, largest):
+    batches = []
+    monkeypatch.setattr(
+        "actors.broker.listener.gathering.monotonic_ns", lambda: 1000 * read_us * sum(map(len, batches))
+    )
+    monkeypatch.setattr("actors.broker.listener.gathering.SILENT_US", 0)
+    monkeypatch.setattr(Gathering, "_count_sporadic", lambda *_: True)
+    gathering = Gathering(lambda event: batches.append(event.reads), lambda *_: None)
+    gathering.wait_ms, gathering.pace = 8, pace
+    reads = [ClientBytes(number, b"reading", NOW_US) for number in range(7000)]
+    assert all(map(gathering.take, reads))
+    await asyncio.sleep(0.1)
+    assert [read for batch in batches for read in batch] == reads
+    assert max(map(len, batches)) == largest
+
+
+@pytest.mark.parametrize(("pace", "batches"), [(Pace.NORMAL, 0), (Pace.HURRIED, 1)])
+@simulated
+async def test_a_process_with_time_to_spare_has_shorter_rounds(pace, batches):
+    gathering, events = await busy()
+    gathering.wait_ms, gathering.pace = 8, pace
+    gathering.take(ClientBytes(0, b"reading", NOW_US))
+    await asyncio.sleep(0.005)
+    assert len(events) == batches
+
+
+class Overloaded:
+    """A read batcher whose turn is already too long, with 100 busy clients and the silent client 100."""
+
+    def __init__(self, monkeypatch, size=3 * CLIENT_BYTES):
+        monkeypatch.setattr("actors.broker.listener.gathering.time_ns", lambda: 1000 * NOW_US)
+        self.reads, self.paused = [], set()
+        self.gathering = gathering = Gathering(self._dispatch, self._set_paused)
+        for number in range(101):
+            gathering.take(ClientBytes(number, b"login", 0))
+        self.reads.clear()
+        gathering.backlog_us, gathering.turn_began_us = BACKLOG_US, NOW_US - TURN_US
+        self.sent = {number: b"\x32" + bytes([number]) * (size - 1) for number in range(100)}
+        for number, data in self.sent.items():
+            gathering.take(ClientBytes(number, data, NOW_US))
+
+    def _dispatch(self, event):
+        self.reads += event.reads if isinstance(event, ClientReads) else [event]
+
+    def _set_paused(self, number, is_paused):
+        (self.paused.add if is_paused else self.paused.remove)(number)
+
+    def bytes_of(self, number):
+        return b"".join(read.data for read in self.reads if read.connection == number)
+
+
+@simulated
+async def test_busy_clients_take_turns_and_their_sockets_are_paused_meanwhile(monkeypatch):
+    process = Overloaded(monkeypatch)
+    assert (process.reads, process.paused) == ([], set(range(100)))
+    await asyncio.sleep(0)
+    assert sum(len(read.data) for read in process.reads) == TURN_BYTES
+    await asyncio.sleep(0.001)
+    assert [read.connection for read in process.reads[:200]] == 2 * list(range(100))
+    assert {number: process.bytes_of(number) for number in range(100)} == process.sent
+    assert not process.paused
+
+
+@pytest.mark.parametrize(
+    ("number", "data"),
+    [
+        pytest.param(100, b"\x32 an alarm", id="a light device"),
+        pytest.param(101, b"\x10 CONNECT", id="a login"),
+        pytest.param(101, b"\x10\xb8\x17\0\4MQTT" + bytes(2994), id="a login with a long token"),
+        pytest.param(100, b"\x32\xdc\x0b" + bytes(1500), id="a long alarm"),
+        pytest.param(101, b"\xc0\0", id="a ping"),
+        pytest.param(101, b"\x40\2\0\1" * 1000, id="PUBACKs"),
+    ],
+)
+@simulated
+async def test_light_clients_overtake_the_backlog(monkeypatch, number, data):
+    process = Overloaded(monkeypatch)
+    process.gathering.take(ClientBytes(number, data, NOW_US))
+    await asyncio.sleep(0)
+    assert process.reads[0].data == data
+
+
+@simulated
+async def test_a_client_that_was_silent_only_until_its_puback_does_not_overtake_the_backlog(monkeypatch):
+    process = Overloaded(monkeypatch)
+    process.gathering.write_polled({100: [b"\x40\2\0\1"]})
+    process.gathering.take(ClientBytes(100, b"\x32 the next of many", NOW_US))
+    assert list(process.gathering.backlog.reads)[-1] == 100
+    await asyncio.sleep(0.001)
+    assert process.bytes_of(100) == b"\x32 the next of many"
+
+
+@simulated
+async def test_the_backlog_waits_for_deliveries_but_not_for_ever(monkeypatch):
+    process = Overloaded(monkeypatch)
+    process.gathering.has_undelivered = lambda: True
+    await asyncio.sleep(0.01)
+    assert sum(len(read.data) for read in process.reads) == TURN_BYTES
+    monkeypatch.setattr("actors.broker.listener.gathering.time_ns", lambda: 1000 * (NOW_US + BACKLOG_PAUSE_US))
+    await asyncio.sleep(0.01)
+    assert sum(len(read.data) for read in process.reads) == 2 * TURN_BYTES
+
+
+@simulated
+async def test_a_busy_client_whose_acknowledgements_are_awaited_goes_first(monkeypatch):
+    process = Overloaded(monkeypatch)
+    process.gathering.awaited = {99: None}
+    await asyncio.sleep(0)
+    assert process.reads[0].connection == 99
+
+
+@pytest.mark.parametrize("end", [Gathering.closed, Gathering.hurry])
+@simulated
+async def test_the_backlog_of_a_client_that_leaves_or_is_taken_over_comes_at_once(monkeypatch, end):
+    process = Overloaded(monkeypatch)
+    end(process.gathering, 99)
+    assert (process.bytes_of(99), 99 in process.paused) == (process.sent[99], False)
