@@ -1,4 +1,4 @@
-"""Copies the web pages' libraries from npm into `actors/web/page/vendor/`, unchanged, with their licences.
+"""Copies the web pages' libraries from npm into `actors/services/web/page/vendor/`, unchanged, with their licences.
 
     python3 .ci/vendor.py uplot@1.6.32
 
@@ -13,7 +13,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-FOLDER = Path(__file__).parents[1] / "actors" / "web" / "page" / "vendor"
+FOLDER = Path(__file__).parents[1] / "actors" / "services" / "web" / "page" / "vendor"
 FILES = {
     "leaflet": {"leaflet.js": "dist/leaflet.js", "leaflet.css": "dist/leaflet.css"},
     "lit-html": {"lit-html.js": "lit-html.js"},

@@ -26,8 +26,8 @@ import aiohttp
 import numpy as np
 
 from actors.broker.edge.broker import single_process_broker
-from actors.web.child import web_child
-from actors.web.console.key import new_key
+from actors.services.web.child import web_child
+from actors.services.web.console.key import new_key
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show

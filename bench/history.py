@@ -17,9 +17,9 @@ from itertools import islice
 
 import pyarrow.compute as pc
 
-from actors.web.history import History
-from actors.web.portal.quantities import Quantities
-from actors.web.users import KnownUsers, Visitor
+from actors.services.web.history import History
+from actors.services.web.portal.quantities import Quantities
+from actors.services.web.users import KnownUsers, Visitor
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from actors.launch import launch
-from actors.web.child import web_child
+from actors.services.web.child import web_child
 from bench.common.brokers import START_S, other_broker
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone

@@ -171,7 +171,7 @@ async def measure(endpoint: str, url: str, web_pid: int, viewers: int, seconds: 
 
 async def _on_own_cluster(viewers: int, seconds: float) -> dict[str, dict[str, float]]:
     from actors.launch import launch
-    from actors.web.child import web_child
+    from actors.services.web.child import web_child
 
     with tempfile.TemporaryDirectory() as folder:
         web = {"port": 0, "viewers": viewers, "viewers_per_address": viewers}

@@ -325,7 +325,12 @@ def unrelocatable(source: str) -> list[str]:
 @pytest.mark.full
 def test_modules_find_each_other_also_in_a_wheel() -> None:
     """`cluster.helpers.installation` has the replacements."""
-    faults = ["import cluster.wire", "'actors.web'", "logging.getLogger(__name__)", "Path(__file__).parents[2]"]
+    faults = [
+        "import cluster.wire",
+        "'actors.services.web'",
+        "logging.getLogger(__name__)",
+        "Path(__file__).parents[2]",
+    ]
     assert [unrelocatable(one) for one in faults] == [[one] for one in faults]
     assert unrelocatable("import_module(f'actors.{name}'), import_own(f'actors.{name}')") == ["'actors.'"]
     found = {name: unrelocatable(path.read_text(encoding="utf-8")) for name, path in MODULES.items()}

@@ -139,7 +139,7 @@ def mute(
     kittiwake alarm mute truck=T7 --for 8h
     kittiwake alarm mute --condition warm --for 30m --note defrosting
     """
-    from actors.web.console.devices.directory import is_listed
+    from actors.services.web.console.devices.directory import is_listed
 
     if (for_s is None) == (until is None) or not (device or condition):
         raise click.UsageError("give a device or --condition, and either --for or --until")
@@ -196,11 +196,11 @@ def _request(config_path: str | None, name: str, **body: object) -> dict[str, An
     """Answer one of the console's requests in this process, so that the command needs no web server."""
 
     from actors.broker.clients.service_login import internal_client
-    from actors.web.console.access import Caller
-    from actors.web.console.alarms import AlarmsScreen
-    from actors.web.console.watch import ClusterWatch
-    from actors.web.site import Site
-    from actors.web.users import KnownUsers
+    from actors.services.web.console.access import Caller
+    from actors.services.web.console.alarms import AlarmsScreen
+    from actors.services.web.console.watch import ClusterWatch
+    from actors.services.web.site import Site
+    from actors.services.web.users import KnownUsers
 
     class Operator(Caller):
         name = _operator()

@@ -143,7 +143,7 @@ def retire(device: tuple[str, ...], name: str, config_path: str | None) -> None:
     kittiwake condition retire truck=T1
     kittiwake condition retire customer=acme truck=T1 --only warm
     """
-    from actors.web.console.devices.directory import is_listed
+    from actors.services.web.console.devices.directory import is_listed
 
     values = _device(device)
     had_row = not name and is_listed(chosen_config(config_path), values)

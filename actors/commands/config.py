@@ -90,7 +90,7 @@ def check(file: str | None, reads_store: bool) -> None:
     from actors.commands.restart_notes import defined_conditions, restart_notes
     from actors.commands.status import closed_mqtt_line
     from actors.lifecycle.reloading import check_files
-    from actors.pipeline.checking import check_derived
+    from actors.services.pipeline.checking import check_derived
     from cluster.readings.devices import describe_devices, with_devices
 
     path = given_config(file)

@@ -29,7 +29,7 @@ from cluster.readings.devices import with_devices
 from cluster.uplink.settings import BrokerSettings, OutboxSettings
 
 if TYPE_CHECKING:
-    from actors.links.running import LinkSettings
+    from actors.services.links.running import LinkSettings
 
 LOGIN_OPTIONS = {
     "user": "User name",
@@ -131,7 +131,7 @@ def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None,
     An address begins with kittiwake:// or mqtt://, or with kittiwakes:// or mqtts:// for TLS. Run the link at the site
     whose readings it sends. For both directions between two clusters, each site runs one link.
     """
-    from actors.links.running import LinkSettings
+    from actors.services.links.running import LinkSettings
 
     guard_streams()
     if from_url is None and to_url is None:
@@ -165,7 +165,7 @@ def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None,
 
 async def _serve(settings: LinkSettings, metrics_port: int | None) -> None:
     from actors.broker.clients.service_load import reporting_load
-    from actors.links.running import running_link
+    from actors.services.links.running import running_link
 
     async with contextlib.AsyncExitStack() as stack:
         running = await stack.enter_async_context(running_link(settings, report))
@@ -187,7 +187,7 @@ async def _serve(settings: LinkSettings, metrics_port: int | None) -> None:
 def _directories(directory: str | None) -> list[Path]:
     """Return the given directory, or those of the links that run with their default directory or were killed."""
     from actors.broker.edge.control import SOCKET_FILE
-    from actors.links.health import links_directory
+    from actors.services.links.health import links_directory
 
     found = [Path(directory)] if directory else sorted(one.parent for one in links_directory().glob(f"*/{SOCKET_FILE}"))
     if not found:

@@ -40,7 +40,7 @@ def ngsi(config_path: str | None, port: int | None, allow: tuple[str, ...], disc
     """
     from actors.broker.clients.service_load import reporting_load
     from actors.broker.listener.open_files import allow_open_files
-    from actors.ngsi.server import serving
+    from actors.services.ngsi.server import serving
 
     guard_streams()
     config = chosen_config(config_path)

@@ -59,8 +59,8 @@ def run_pipeline(config_path: str | None) -> None:
     kittiwake pipeline run --config cluster.yaml
     """
     from actors.broker.process.logs import Info, logging_to_stderr, report
-    from actors.pipeline.places import settings_of
-    from actors.pipeline.supervisor import pipeline_process, run_until_cancelled
+    from actors.services.pipeline.places import settings_of
+    from actors.services.pipeline.supervisor import pipeline_process, run_until_cancelled
 
     guard_streams()
     config = chosen_config(config_path)
@@ -84,7 +84,7 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool) -> None:
     \b
     kittiwake pipeline status --json
     """
-    from actors.pipeline.places import table_statuses
+    from actors.services.pipeline.places import table_statuses
 
     config = chosen_config(config_path)
     report = _reported(config)
@@ -151,8 +151,8 @@ def rebuild(name: str, config_path: str | None, discard_history: bool, cancel: b
     \b
     kittiwake pipeline rebuild air
     """
-    from actors.pipeline.owning import OwnTables
-    from actors.pipeline.places import log_of, settings_of
+    from actors.services.pipeline.owning import OwnTables
+    from actors.services.pipeline.places import log_of, settings_of
     from cluster.spark.pipeline.rebuilding import request_rebuild
 
     config = chosen_config(config_path)
@@ -181,8 +181,8 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
     kittiwake pipeline erase anna
     """
     from actors.broker.startup.owners import foreign_tables
-    from actors.pipeline.owning import OwnTables
-    from actors.pipeline.places import settings_of
+    from actors.services.pipeline.owning import OwnTables
+    from actors.services.pipeline.places import settings_of
     from cluster.spark.pipeline import delta, erasing, state
     from cluster.spark.retention import RETENTIONS
 
@@ -213,7 +213,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
                 retention = one.delta.metadata().configuration.get(RETENTIONS[0], "1 week").removeprefix("interval ")
                 copies.append(f"old versions of {one.name}: {retention} and 10 minutes, if the pipeline runs")
             for one in aggregates if settings.postgres else ():
-                from actors.pipeline.postgres import PostgresCopy
+                from actors.services.pipeline.postgres import PostgresCopy
 
                 with closing(PostgresCopy(config)) as copy:
                     copy.send(one.name, only_known=one.name.rpartition("_")[2] not in settings.tables[name].every)
@@ -238,9 +238,9 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
 
 def _finish(config: Config, name: str) -> TableStatus:
     """Wait until a table has finished its tasks and has caught up. Run the rounds here if no pipeline does."""
-    from actors.pipeline.loader import describe, without_token
-    from actors.pipeline.owning import OwnTables
-    from actors.pipeline.places import log_of, settings_of, table_statuses
+    from actors.services.pipeline.loader import describe, without_token
+    from actors.services.pipeline.owning import OwnTables
+    from actors.services.pipeline.places import log_of, settings_of, table_statuses
     from cluster.spark.pipeline import rounds
 
     settings = settings_of(config)

@@ -13,7 +13,7 @@ from actors.commands.choosing import chosen_config, file_config, given_file, nam
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
-from actors.sinks.example import EXAMPLE, send_example
+from actors.services.sinks.example import EXAMPLE, send_example
 from cluster.client.core.attributes import AttributePacker
 from cluster.config import Config
 from cluster.helpers.quantities import duration_text, plural
@@ -98,7 +98,7 @@ def test(name: str, reading: str, config_path: str | None) -> None:
     \b
     kittiwake sink test chat '{"truck": "T7", "temp": 9.5}' --config cluster.yaml
     """
-    from actors.sinks.supervisor import sinks_in_use
+    from actors.services.sinks.supervisor import sinks_in_use
 
     config = chosen_config(config_path, reads_areas=True)
     sinks = config.sinks if given_file(config_path) else sinks_in_use(config)
@@ -122,7 +122,7 @@ def reload(config_path: str | None) -> None:
     kittiwake sink reload --config cluster.yaml
     """
     from actors.broker.clients.admin_client import open_admin
-    from actors.sinks.supervisor import request_reload, wait_for_start
+    from actors.services.sinks.supervisor import request_reload, wait_for_start
 
     path = given_file(config_path)
     if path is None:
@@ -145,8 +145,8 @@ def prune(config_path: str | None) -> None:
     kittiwake sink prune
     """
     from actors.broker.clients.admin_client import open_admin
-    from actors.sinks.sink import client_id_of
-    from actors.sinks.supervisor import reloaded_sinks
+    from actors.services.sinks.sink import client_id_of
+    from actors.services.sinks.supervisor import reloaded_sinks
 
     config = chosen_config(config_path)
     admin = open_admin(config)
@@ -176,7 +176,7 @@ def phones(ids: tuple[str, ...], config_path: str | None, as_json: bool) -> None
     kittiwake sink phones
     kittiwake sink phones --delete 5f0c2a9be1d47386c0aa
     """
-    from actors.web.push.listing import delete_phones, list_phones
+    from actors.services.web.push.listing import delete_phones, list_phones
 
     config = chosen_config(config_path)
     if ids:

@@ -63,7 +63,7 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
     kittiwake status --config mine.yaml --json
     """
     from actors.broker.clients.admin_client import open_admin, read_status
-    from actors.links.health import with_link_faults
+    from actors.services.links.health import with_link_faults
 
     config = chosen_config(config_path)
     path = file_of(config, config_path)

@@ -50,11 +50,11 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool, p
 
     from actors.broker.clients.service_load import reporting_load
     from actors.broker.clients.service_login import local_client, remote_client
-    from actors.web.addresses import address_lines
-    from actors.web.files import PageFiles
-    from actors.web.listening import check_files, listen, page_url, with_api_devices
-    from actors.web.server import serve_for_ever
-    from actors.web.site import Site
+    from actors.services.web.addresses import address_lines
+    from actors.services.web.files import PageFiles
+    from actors.services.web.listening import check_files, listen, page_url, with_api_devices
+    from actors.services.web.server import serve_for_ever
+    from actors.services.web.site import Site
 
     guard_streams()
     if url is None:
@@ -87,7 +87,7 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool, p
 
 def _console_key(config: Config) -> str:
     from actors.broker.storage.shared_store import open_store
-    from actors.web.console.key import KEY_FILE, read_key
+    from actors.services.web.console.key import KEY_FILE, read_key
 
     if config.store.url is not None:
         with open_store(config) as store:

@@ -25,7 +25,7 @@ from cluster.readings.times import Times
 
 if TYPE_CHECKING:
     from actors.launch import Broker
-    from actors.web.child import WebChild
+    from actors.services.web.child import WebChild
     from cluster.admin import Admin
 
 FIRST_VIEW = "?limit=50"
@@ -76,8 +76,8 @@ async def go_on(
     grows: bool,
 ) -> None:
     """Replay the city after its first `skip` readings until cancelled. With `grows`, add a matcher meanwhile."""
-    from actors.web.addresses import console_address
-    from actors.web.console.key import new_key
+    from actors.services.web.addresses import console_address
+    from actors.services.web.console.key import new_key
 
     show(f"\nthe replay continues, one hour per second: {page.url}{FIRST_VIEW}")
     show(f"the cluster behind it: {console_address(page.url, new_key(config), sys.stdout)}\nCtrl-C ends it")

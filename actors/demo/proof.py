@@ -129,8 +129,8 @@ async def demo(
     """
     from actors.broker.startup.owners import take_output
     from actors.launch import launch
-    from actors.web.child import web_child
-    from actors.web.listening import check_page
+    from actors.services.web.child import web_child
+    from actors.services.web.listening import check_page
 
     source = Source(data, READINGS, limit)
     readings = source.open()  # fail on a wrong path before anything starts

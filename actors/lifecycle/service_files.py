@@ -16,8 +16,8 @@ from actors.broker.runtime.file_watch import NeededFiles, one_file
 from actors.broker.startup import ray_folder
 from actors.broker.startup.ray_needs import ray_needs
 from actors.broker.storage.stored_users import WEB_SECRET
-from actors.sinks.files import check_secrets, files_of
-from actors.sinks.supervisor import reloaded_sinks
+from actors.services.sinks.files import check_secrets, files_of
+from actors.services.sinks.supervisor import reloaded_sinks
 from cluster.config import Config, WebSettings
 from cluster.config.sinks import Sink
 from cluster.errors import KittiwakeError
@@ -77,6 +77,6 @@ def _authorities(setting: str, path: str | None) -> list[NeededFiles]:
 
 def _read_map(settings: WebSettings) -> None:
     with contextlib.suppress(ModuleNotFoundError):  # an edge is installed without the web server
-        from actors.web.about import About
+        from actors.services.web.about import About
 
         About(settings)

@@ -15,8 +15,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from actors.ngsi import entity_routes, subscription_routes
-from actors.web.api import routes as api
+from actors.services.ngsi import entity_routes, subscription_routes
+from actors.services.web.api import routes as api
 from bench.hostile.attacks import costly_filters
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import ConnectPacket, Properties, PublishPacket, SubscribePacket, TopicRequest

@@ -32,10 +32,10 @@ from actors.broker.clients.service_login import local_client
 from actors.broker.edge.broker import single_process_broker
 from actors.broker.runtime.garbage import THRESHOLDS
 from actors.broker.storage.users_file import write_users
-from actors.ngsi import server as ngsi
-from actors.web import server as web
-from actors.web.console.key import new_key
-from actors.web.site import Site
+from actors.services.ngsi import server as ngsi
+from actors.services.web import server as web
+from actors.services.web.console.key import new_key
+from actors.services.web.site import Site
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.process import free_ports, run

@@ -42,7 +42,7 @@ from cluster.messages.documents import ClusterStatus
 from cluster.users.secrets import stored_secret
 
 LAYERS = ("connection_point", "access_point", "matcher", "exit_point")
-SINGLE = ("coordinator", "actors.sinks", "actors.web")
+SINGLE = ("coordinator", "actors.services.sinks", "actors.services.web")
 """The processes of which the cluster has one."""
 SAMPLES = 240
 DRAIN_S = 180.0

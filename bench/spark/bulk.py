@@ -7,7 +7,7 @@ import json
 import sys
 import tempfile
 
-from actors.pipeline.loader import Loader
+from actors.services.pipeline.loader import Loader
 from bench.spark.tables import timed
 from cluster.config import Config, OutputSettings
 from cluster.config.pipeline import PipelineSettings, TableSettings

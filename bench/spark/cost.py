@@ -99,7 +99,7 @@ def main(arguments: list[str] | None = None) -> None:
     add("--rows", type=int, default=1_000_000, help="bulk: readings in the log (default: %(default)s)")
     add("--repeats", type=int, default=3, help="bulk: runs after the first (default: %(default)s)")
     options = parser.parse_args(arguments)
-    if options.baseline and not (options.baseline / "actors" / "pipeline").is_dir():
+    if options.baseline and not (options.baseline / "actors" / "services" / "pipeline").is_dir():
         parser.error(f"--baseline: {options.baseline} is not a checkout of Kittiwake with a pipeline")
     with tempfile.TemporaryDirectory() as work:
         print(json.dumps(asyncio.run(measure(Path(work), options)) | {"environment": environment()}, indent=2))

@@ -19,7 +19,7 @@ from typing import Any
 
 import psycopg
 
-from actors.pipeline.places import table_statuses
+from actors.services.pipeline.places import table_statuses
 from bench.common.brokers import command_process
 from bench.common.machine_lock import run_alone
 from bench.common.servers import PostgresServer

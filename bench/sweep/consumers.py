@@ -24,7 +24,7 @@ from typing import Any
 
 import msgspec
 
-from actors.sinks.sink import SinkRunner
+from actors.services.sinks.sink import SinkRunner
 from bench.sweep.clients import SweepError
 from bench.sweep.devices import Devices
 from bench.sweep.logins import SECRET

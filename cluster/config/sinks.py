@@ -48,7 +48,7 @@ DESTINATIONS = {
     "postgres": SinkKind("postgres", ("psycopg",), 8192, is_archive=True),
     "kafka": SinkKind("kafka", ("confluent_kafka",), 4096, is_archive=True),
 }
-"""The kinds of sink, by their key in `Sink`. `actors/sinks/sink.py` creates their destinations."""
+"""The kinds of sink, by their key in `Sink`. `actors/services/sinks/sink.py` creates their destinations."""
 
 
 class WebhookSink(Settings, frozen=True):

@@ -1,7 +1,7 @@
 """Names the durable sessions of a sink, its *queues*.
 
 A sink has one queue for each of its processes. Each is a partition as in a worker group (`groups.py`), with the
-publisher as its key. A change of their number starts a new *generation* of queues (`actors/sinks/queues.py`).
+publisher as its key. A change of their number starts a new *generation* of queues (`actors/services/sinks/queues.py`).
 """
 
 import re

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from actors.broker.edge.broker import single_process_broker
 from actors.cli import main
-from actors.web.listening import USUAL_PORT
+from actors.services.web.listening import USUAL_PORT
 from cluster.config import config_from
 from cluster.config.ports import MQTT_PORT
 from cluster.connection_point.mqtt.payload_rules import payload_reader

@@ -45,16 +45,19 @@ SHOWN_BY = {
         ("unit/connection_point/test_past", "a_gap_ends_a_subscription_but_not_a_running_condition"),
         ("unit/output/test_past", "retention_that_overtakes_a_scan_is_reported"),
         ("integration/output/test_shells", "a_full_disk_is_reported_only_to_publishers_that_asked_for_storage"),
-        ("integration/actors/sinks/test_commands", "gaps_in_the_stored_past_are_listed_apart_from_drops"),
+        ("integration/actors/services/sinks/test_commands", "gaps_in_the_stored_past_are_listed_apart_from_drops"),
         ("spark/test_pipeline", "changed_settings_gaps_rebuilds_and_a_new_log"),
         ("integration/actors/test_past", "an_incomplete_past_is_refused_with_the_earliest_complete_time"),
     ],
     "The broker or the receiver refuses the message": [
         (CASES, "a_refusal_looks_like_a_success_in_mqtt_3"),
         (DURABLE, "what_is_refused_comes_again_and_in_the_end_is_a_dead_letter"),
-        ("integration/actors/sinks/test_late_mutes", "only_the_alarms_that_outlasted_a_mute_are_sent_after_an_outage"),
         (
-            "integration/actors/sinks/test_alertmanager",
+            "integration/actors/services/sinks/test_late_mutes",
+            "only_the_alarms_that_outlasted_a_mute_are_sent_after_an_outage",
+        ),
+        (
+            "integration/actors/services/sinks/test_alertmanager",
             "an_alarm_that_ends_within_group_wait_is_never_reported_as_firing",
         ),
         ("unit/mqtt/test_operator_log", "closed_connections_are_logged_once"),
@@ -76,11 +79,14 @@ SHOWN_BY = {
     "The receiver's acknowledgement is lost": [
         ("unit/connection_point/test_output_gate", "a_crash_repeats_a_message_unless_it_has_qos_0"),
         ("unit/client/test_interrupted", "the_next_run_starts_with_the_notification_that_failed"),
-        ("integration/actors/sinks/test_webhook", "retries_keep_the_order_and_the_id_and_are_signed"),
+        ("integration/actors/services/sinks/test_webhook", "retries_keep_the_order_and_the_id_and_are_signed"),
         ("unit/client/test_groups", "the_others_get_the_notifications_of_a_dead_or_unreachable_member"),
         (SDK_CASES, "a_change_of_context_fetches_a_retained_message_again_after_a_crash_or_a_move"),
         ("http/test_receiving", "the_past_resumes_a_stream_or_a_gap_is_reported"),
-        ("integration/actors/sinks/test_probes", "a_probe_that_meets_the_end_of_an_outage_is_repeated_in_its_place"),
+        (
+            "integration/actors/services/sinks/test_probes",
+            "a_probe_that_meets_the_end_of_an_outage_is_repeated_in_its_place",
+        ),
     ],
     "The publisher sends the message again as a new one": [
         (CASES, "a_resent_message_is_recognised_only_with_qos_2_in_a_persistent_session"),

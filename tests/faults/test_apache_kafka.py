@@ -13,7 +13,7 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from msgspec.structs import replace
 
-from actors.sinks.supervisor import request_reload, running_sinks, wait_for_start
+from actors.services.sinks.supervisor import request_reload, running_sinks, wait_for_start
 from bench.common.process import process_tree
 from cluster.client import connect
 from cluster.health.verdict import sink_flow

@@ -15,13 +15,13 @@ from msgspec.structs import asdict
 from yarl import URL
 
 from actors.broker.clients.service_login import local_client
-from actors.ngsi import queue
-from actors.sinks import kafka, postgres
-from actors.sinks.consumer import Consumer
-from actors.web.push import outbox
-from actors.web.push.routes import PUSH
-from actors.web.server import serving
-from actors.web.site import Site
+from actors.services.ngsi import queue
+from actors.services.sinks import kafka, postgres
+from actors.services.sinks.consumer import Consumer
+from actors.services.web.push import outbox
+from actors.services.web.push.routes import PUSH
+from actors.services.web.server import serving
+from actors.services.web.site import Site
 from cluster.health.verdict import sink_flow
 from tests.faults.destination_table import BATCH_MAX, DEAD, DOUBTS, FAULTS, GUILTY, Row, check_cell, small_broker
 from tests.support.brokers.edge import edge_broker

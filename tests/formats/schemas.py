@@ -35,8 +35,8 @@ from actors.broker.storage import (
 from actors.broker.storage.database import WITH_LOG
 from actors.broker.storage.dead_letter_files import DeadLetters
 from actors.broker.uplink import outbox_file
-from actors.web.history import index
-from actors.web.push.records import Phone, PushedAlarm
+from actors.services.web.history import index
+from actors.services.web.push.records import Phone, PushedAlarm
 from autoscaler.controller import Memory
 from autoscaler.inputs import recording
 from cluster.connection_point.durable.entries import StoredNotification

@@ -8,8 +8,8 @@ import aiohttp
 import pytest
 
 from actors.broker.edge.broker import single_process_broker
-from actors.web.child import web_child
-from actors.web.listening import with_api_devices
+from actors.services.web.child import web_child
+from actors.services.web.listening import with_api_devices
 from cluster import connect
 from cluster.config import config_from, load_config
 from tests.support.conversation import conversation

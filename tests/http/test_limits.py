@@ -8,8 +8,8 @@ import tracemalloc
 
 import pytest
 
-from actors.web import bodies
-from actors.web.api import clients
+from actors.services.web import bodies
+from actors.services.web.api import clients
 from cluster.errors import RejectedError
 from cluster.readings.key_template import key_of
 from tests.support.conversation import conversation

@@ -154,7 +154,7 @@ async def test_each_user_receives_the_same_by_every_protocol(tmp_path):
 @pytest.mark.full
 @conversation
 async def test_failed_logins_at_every_http_server_are_in_the_metrics(tmp_path, monkeypatch):
-    monkeypatch.setattr("actors.web.users.REPORT_S", 0)
+    monkeypatch.setattr("actors.services.web.users.REPORT_S", 0)
     set_users(tmp_path, ROLES)
     wrong = login("boss", "wrong")
     async with api_of(tmp_path, web={"login": "optional"}) as api, ngsi_api(api.broker.config) as ngsi:

@@ -9,7 +9,7 @@ from itertools import product
 import aiomqtt
 import pytest
 
-from actors.web.api import clients, publishing
+from actors.services.web.api import clients, publishing
 from cluster.wire.content import About
 from tests.support.conversation import conversation
 from tests.support.web.http_api import OTHER_SECRET, api_of, login, set_users

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from actors.broker.storage.users_file import write_users
-from actors.web.api import receiving
+from actors.services.web.api import receiving
 from tests.support.conversation import conversation
 from tests.support.outside import NODE
 from tests.support.users.tokens import ISSUER, keys, public, token

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from actors.broker.clients.admin_client import open_admin
-from actors.sinks.supervisor import request_reload, wait_for_start
+from actors.services.sinks.supervisor import request_reload, wait_for_start
 from bench.common.brokers import command_process
 from cluster import connect
 from cluster.config import load_config

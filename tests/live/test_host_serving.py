@@ -78,7 +78,7 @@ def test_a_deleted_folder_of_ray_is_a_warning_and_ends_the_broker_at_the_next_cr
     assert "cannot be replaced: Ray's folder: " in error_of(broker)
 
 
-@pytest.mark.parametrize("lost", ["SliceActor", "actors.web"])
+@pytest.mark.parametrize("lost", ["SliceActor", "actors.services.web"])
 def test_a_new_release_is_a_warning_and_ends_the_broker_at_the_next_crash(wheel, lost):
     with public_folder() as folder, contextlib.closing(Account(folder, install(wheel, folder / "venv"))) as account:
         broker = Broker(account)
@@ -98,7 +98,11 @@ def test_a_replacement_needs_nothing_else_in_the_home_temporary_or_working_direc
     (folder,) = ray_folders(account.temporary)
     for path in (start, *account.home.glob(".*"), *(set(folder.glob("*/session/*")) - set(folder.rglob("sockets")))):
         shutil.rmtree(path) if path.is_dir() else path.unlink()
-    for pid in (*broker.pids_of("CoordinatorActor"), *broker.pids_of("SliceActor"), *broker.pids_of("actors.web")):
+    for pid in (
+        *broker.pids_of("CoordinatorActor"),
+        *broker.pids_of("SliceActor"),
+        *broker.pids_of("actors.services.web"),
+    ):
         os.kill(pid, signal.SIGKILL)
     broker.wait_for_line("recovered ")
     broker.publish()

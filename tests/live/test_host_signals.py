@@ -25,10 +25,12 @@ SINKS = {"sinks": {"hook": {"filter": "never > 0", "webhook": {"url": "http://12
 @pytest.mark.parametrize("command", ["up", "edge"])
 def test_a_broker_reloads_on_sighup_and_stops_cleanly_on_sigterm(account, command, to):
     broker = Broker(account, command, SINKS)
-    (sinks,) = broker.pids_of("actors.sinks")
+    (sinks,) = broker.pids_of("actors.services.sinks")
     os.kill(sinks, signal.SIGTERM)  # unlike the first process, the next does not inherit an ignored SIGHUP
     broker.wait_for_line("the sink process has ended (exit code 0) and is started again")
-    wait_for(lambda: any(handles(pid, signal.SIGTERM) for pid in broker.pids_of("actors.sinks")), lambda: broker.log)
+    wait_for(
+        lambda: any(handles(pid, signal.SIGTERM) for pid in broker.pids_of("actors.services.sinks")), lambda: broker.log
+    )
     family = broker.family()
     SEND[to](broker, signal.SIGHUP)
     broker.wait_for_line("no changes")
@@ -55,7 +57,7 @@ def test_a_broker_stops_when_its_terminal_closes(account):
 def test_the_processes_of_ray_leave_the_signals_to_the_launcher(account):
     broker = Broker(account)
     family = broker.family()
-    for pid in set(family[1:]) - set(broker.pids_of("actors.web")):
+    for pid in set(family[1:]) - set(broker.pids_of("actors.services.web")):
         for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
             os.kill(pid, number)
     broker.publish()

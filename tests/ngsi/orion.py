@@ -22,10 +22,10 @@ from unittest import mock
 
 from yarl import URL
 
-from actors.ngsi.entities import Target
-from actors.sinks.consumer import DeliveryError
-from actors.sinks.sender import WebhookSender
-from actors.sinks.urls import http_url
+from actors.services.ngsi.entities import Target
+from actors.services.sinks.consumer import DeliveryError
+from actors.services.sinks.sender import WebhookSender
+from actors.services.sinks.urls import http_url
 from cluster.ngsi.changes import Update
 from cluster.users.permission import EVERYTHING_ALLOWED
 from tests.ngsi.orion_cases import LISTENER_PORT, LOCATION, Case, Unreadable, fits, is_left_out, request_of

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from actors.web.console.publications import SeenPublication
+from actors.services.web.console.publications import SeenPublication
 from cluster.client import connect
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.language import parse

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 import uvloop
 
-from actors.ngsi import server
+from actors.services.ngsi import server
 from cluster.helpers import turns
 from cluster.ngsi import triggers
 from cluster.ngsi.changes import Change

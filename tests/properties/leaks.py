@@ -43,8 +43,8 @@ import yaml
 
 from actors.broker.uplink.connection import Dialer
 from actors.broker.uplink.gateway import running_gateway
-from actors.links.running import LinkSettings, running_link
-from actors.web.site import Site
+from actors.services.links.running import LinkSettings, running_link
+from actors.services.web.site import Site
 from cluster import connect
 from cluster.client.address import parse_url
 from cluster.config import settings_from
@@ -366,8 +366,8 @@ class World:
             return len(batch)
 
         producer = SimpleNamespace(produce=produce, flush=lambda _: 0, purge=lambda: None)
-        self.stack.enter_context(patch("actors.sinks.kafka.Producer", lambda _: producer))
-        self.stack.enter_context(patch("actors.sinks.postgres.PostgresDestination.write", write_rows))
+        self.stack.enter_context(patch("actors.services.sinks.kafka.Producer", lambda _: producer))
+        self.stack.enter_context(patch("actors.services.sinks.postgres.PostgresDestination.write", write_rows))
 
     async def _listen_further(self):
         self._record("web socket", await self._web_socket("bolt", SubscribePacket(1, (TopicRequest("#"),))))
@@ -382,7 +382,9 @@ class World:
         await self._gateway("barn", await self.enter(edge_broker(self.folder / "barn")), upstream, ("true",))
         self.page = await self.enter(aiohttp.ClientSession(self.api.url, cookie_jar=aiohttp.CookieJar(unsafe=True)))
         assert (await self.page.post("/login", json={"user": "bolt", "password": "bolt-secret"})).status == 200
-        self.stack.enter_context(patch("actors.web.push.outbox.BURST", 1 << 20))  # a count would hide the marks
+        self.stack.enter_context(
+            patch("actors.services.web.push.outbox.BURST", 1 << 20)
+        )  # a count would hide the marks
         assert await register(self.page, self.hook, "push", "bolt") == 200
         feed = await self.enter(self.page.ws_connect("/live"))
         await feed.send_json({"ask": 1, "quantity": "t"})

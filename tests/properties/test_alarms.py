@@ -20,7 +20,7 @@ import pytest
 from actors.broker.clients.admin_client import open_admin
 from actors.broker.clients.service_login import local_client
 from actors.broker.storage.users_file import write_users
-from actors.web.console.key import read_key
+from actors.services.web.console.key import read_key
 from bench.common.brokers import command_process
 from bench.common.servers import unused_port
 from bench.fleet.mixed import MixedFleet

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from actors.web.output import attributes_in
+from actors.services.web.output import attributes_in
 from bench.common.servers import PostgresServer
 from cluster.output.reader import open_log
 from tests.support.brokers.ways_in import SECTIONS, WAYS, first_accepted, send_by_every_way, stream_of

@@ -16,7 +16,7 @@ import yaml
 from deltalake import DeltaTable
 from pyspark.sql import functions as F
 
-from actors.web.console.key import read_key
+from actors.services.web.console.key import read_key
 from bench.common.brokers import command_process
 from cluster.config import load_config
 from cluster.spark import read_table

@@ -18,7 +18,7 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 from msgspec.structs import replace
 
-from actors.pipeline.postgres import PostgresCopy
+from actors.services.pipeline.postgres import PostgresCopy
 from cluster.config import config_from
 from cluster.config.pipeline import TableSettings
 from cluster.errors import ConfigError

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from actors.pipeline.places import settings_of
-from actors.pipeline.postgres import PostgresCopy
-from actors.pipeline.publishing import AggregatePublisher
+from actors.services.pipeline.places import settings_of
+from actors.services.pipeline.postgres import PostgresCopy
+from actors.services.pipeline.publishing import AggregatePublisher
 from cluster.config.pipeline import TableSettings
 from cluster.spark.pipeline import delta
 from tests.spark.support import Lake, aggregates, copied, logged

@@ -16,7 +16,7 @@ import yaml
 
 from actors.broker.clients.admin_client import open_admin, read_status
 from actors.broker.process.child_process import ChildProcess
-from actors.pipeline.places import settings_of, table_statuses
+from actors.services.pipeline.places import settings_of, table_statuses
 from bench.common.brokers import command_process
 from bench.common.servers import PostgresServer, unused_port
 from cluster.client import connect
@@ -109,7 +109,7 @@ def test_up_and_run_report_a_missing_java(tmp_path, monkeypatch, is_supervised):
 
 HANGING = """
 import pathlib, time
-from actors.pipeline import __main__ as process, loader
+from actors.services.pipeline import __main__ as process, loader
 
 def hang(_):
     with pathlib.Path(__file__).with_name("starts").open("a") as starts:

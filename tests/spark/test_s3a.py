@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from actors.broker.storage.output_storage import output_location
-from actors.pipeline.places import settings_of, table_statuses
+from actors.services.pipeline.places import settings_of, table_statuses
 from bench.common.servers import LOOPBACK, s3_server, serving
 from cluster.config import load_config
 from cluster.output.disk import open_disk

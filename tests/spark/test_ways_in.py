@@ -7,7 +7,7 @@ from pathlib import Path
 from pyspark.sql import SparkSession
 from pyspark.sql import functions as F
 
-from actors.web.output import attributes_in, microseconds_in
+from actors.services.web.output import attributes_in, microseconds_in
 from cluster.output.reader import open_log
 from cluster.payloads.reading_time import reading_time_s
 from cluster.spark import number, read, text

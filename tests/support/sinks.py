@@ -11,7 +11,7 @@ import psycopg
 from aiohttp import web
 
 from actors.broker.storage.session_stores import read_dead_letters
-from actors.sinks.sink import SinkRunner
+from actors.services.sinks.sink import SinkRunner
 from cluster.client import Notification, connect
 from cluster.wire.dead_letters import pending_letters
 from tests.support.waiting import deadline, until

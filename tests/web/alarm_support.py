@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 
-from actors.web.console.key import new_key
+from actors.services.web.console.key import new_key
 from tests.support.waiting import deadline
 
 

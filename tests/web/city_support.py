@@ -3,7 +3,7 @@
 import contextlib
 import time
 
-from actors.web.site import Site
+from actors.services.web.site import Site
 from cluster.config import config_from
 from cluster.readings import CityGenerator
 from cluster.readings.generator import READINGS_AN_HOUR

@@ -22,8 +22,8 @@ from PIL import Image
 from playwright.async_api import expect
 
 from actors.launch import launch
-from actors.web.console.key import new_key
-from actors.web.site import Site
+from actors.services.web.console.key import new_key
+from actors.services.web.site import Site
 from cluster import connect
 from cluster.config import config_from
 from cluster.readings import CityGenerator

@@ -11,10 +11,10 @@ import pytest
 
 from actors.broker.clients.service_login import local_client
 from actors.broker.edge.broker import SingleProcessBroker
-from actors.web import users
-from actors.web.console import routes, sinks, watch
-from actors.web.console.key import new_key
-from actors.web.site import Site
+from actors.services.web import users
+from actors.services.web.console import routes, sinks, watch
+from actors.services.web.console.key import new_key
+from actors.services.web.site import Site
 from cluster.client import connect
 from cluster.config import Config, config_from
 from cluster.output.disk import LocalDisk

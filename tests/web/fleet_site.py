@@ -9,9 +9,9 @@ import aiohttp
 import pytest
 
 from actors.broker.storage.users_file import write_users
-from actors.web import conditions, feed, users, visitors
-from actors.web.history import follower
-from actors.web.site import Site
+from actors.services.web import conditions, feed, users, visitors
+from actors.services.web.history import follower
+from actors.services.web.site import Site
 from cluster.client import connect
 from cluster.users.secrets import stored_secret
 from tests.support.brokers.edge import edge_broker

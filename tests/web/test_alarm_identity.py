@@ -10,10 +10,10 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
-from actors.web.console.alarms import screen
-from actors.web.console.alarms.acknowledgements import Acknowledgement, visible
-from actors.web.console.alarms.history import AlarmLedger, RecordedAlarm
-from actors.web.portal.alarm_log import AlarmResult
+from actors.services.web.console.alarms import screen
+from actors.services.web.console.alarms.acknowledgements import Acknowledgement, visible
+from actors.services.web.console.alarms.history import AlarmLedger, RecordedAlarm
+from actors.services.web.portal.alarm_log import AlarmResult
 from cluster.conditions.alarms import typed_key
 from tests.web.alarm_support import console_as, until
 from tests.web.fleet_site import fleet_of

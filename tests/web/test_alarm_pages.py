@@ -6,10 +6,10 @@ import time
 import pytest
 from playwright.async_api import expect
 
-from actors.web import conditions
-from actors.web.console.alarms import history, screen, selections
-from actors.web.console.devices import charts, directory, scanning
-from actors.web.console.devices import screen as devices_screen
+from actors.services.web import conditions
+from actors.services.web.console.alarms import history, screen, selections
+from actors.services.web.console.devices import charts, directory, scanning
+from actors.services.web.console.devices import screen as devices_screen
 from cluster.errors import RejectedError
 from tests.support.web.browser import accessibility_findings, opened
 from tests.web import fleet_site

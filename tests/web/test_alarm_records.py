@@ -9,10 +9,10 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
-from actors.web.console.alarms import acknowledgements, editor, history, records, rules, screen
-from actors.web.console.alarms.muting import MuteRights
-from actors.web.console.sharing import SharedAnswers
-from actors.web.portal.alarm_log import ActiveAlarms, AlarmLog, AlarmResult
+from actors.services.web.console.alarms import acknowledgements, editor, history, records, rules, screen
+from actors.services.web.console.alarms.muting import MuteRights
+from actors.services.web.console.sharing import SharedAnswers
+from actors.services.web.portal.alarm_log import ActiveAlarms, AlarmLog, AlarmResult
 from cluster.client import connect
 from cluster.users.document import Role
 from cluster.users.permission import Permission

@@ -34,10 +34,10 @@ PLAIN = [("17", "T1"), ("17", "T2"), ("bolt", "T3")]
 ALIKE = [("17", 55), ("17", "55"), (17, 55), ("a, b", "c"), ("a", "b, c")]
 """The (customer, truck) of some trucks. The user `17` may see only those of the customer "17"."""
 QUICK = {
-    "actors.sinks.consumer.IDLE_S": 0.2,
-    "actors.sinks.muting.POLL_S": 0.02,
-    "actors.web.console.alarms.screen.ALARMS_FRESH_S": 0,
-    "actors.web.push.runner.TICK_S": 0.05,
+    "actors.services.sinks.consumer.IDLE_S": 0.2,
+    "actors.services.sinks.muting.POLL_S": 0.02,
+    "actors.services.web.console.alarms.screen.ALARMS_FRESH_S": 0,
+    "actors.services.web.push.runner.TICK_S": 0.05,
 }
 
 
@@ -104,7 +104,7 @@ class Routes:
         for name, value in QUICK.items():
             patch.setattr(name, value)
         self.unlimited = stack.enter_context(pytest.MonkeyPatch.context())
-        self.unlimited.setattr("actors.web.push.outbox.BURST", 10_000)
+        self.unlimited.setattr("actors.services.web.push.outbox.BURST", 10_000)
         self.folder, self.port = folder, unused_port()
         for server in (self.chat, self.pager, self.push, alertmanager(folder, self.port)):
             await stack.enter_async_context(server)

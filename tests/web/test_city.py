@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from playwright.async_api import expect
 
-from actors.web import files
-from actors.web.server import serving
-from actors.web.site import Site
+from actors.services.web import files
+from actors.services.web.server import serving
+from actors.services.web.site import Site
 from cluster.config import config_from
 from cluster.readings.generator import READINGS_AN_HOUR
 from cluster.testing import LocalCluster

@@ -4,9 +4,9 @@ import time
 
 import pytest
 
-from actors.web import conditions
-from actors.web.portal import alarm_log
-from actors.web.portal.alarm_log import ActiveAlarms, AlarmLog, AlarmResult
+from actors.services.web import conditions
+from actors.services.web.portal import alarm_log
+from actors.services.web.portal.alarm_log import ActiveAlarms, AlarmLog, AlarmResult
 from tests.web.fleet_site import WARM, fleet_of, json_when, truck
 from tests.web.support import STORED
 

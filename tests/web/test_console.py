@@ -9,11 +9,11 @@ import pytest
 import yaml
 
 from actors.broker.storage.users_file import write_users
-from actors.web.console import health, publications, trying
-from actors.web.console.devices import DevicesScreen
-from actors.web.console.key import new_key
-from actors.web.console.overview import cluster_screen, sample_of, size_screen
-from actors.web.console.sharing import SharedAnswers
+from actors.services.web.console import health, publications, trying
+from actors.services.web.console.devices import DevicesScreen
+from actors.services.web.console.key import new_key
+from actors.services.web.console.overview import cluster_screen, sample_of, size_screen
+from actors.services.web.console.sharing import SharedAnswers
 from autoscaler.controller import Entry
 from autoscaler.decision import Decision, LayerDecision
 from cluster.health.verdict import broker_faults
@@ -95,9 +95,9 @@ async def test_a_login_follows_its_role_and_ends_with_its_user(tmp_path, monkeyp
         token = await log_in(password="a chosen one")
         await console.ask("logout", token=token)
         await console.ask("status", 401, token)
-        monkeypatch.setattr("actors.web.sessions.LOGIN_S", 0)
+        monkeypatch.setattr("actors.services.web.sessions.LOGIN_S", 0)
         await console.ask("status", 401, await log_in(password="a chosen one"))
-        monkeypatch.setattr("actors.web.users.PENDING_MAX", 0)
+        monkeypatch.setattr("actors.services.web.users.PENDING_MAX", 0)
         assert "too many logins" in await log_in(password="a new guess", status=401)
 
 

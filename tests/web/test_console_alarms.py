@@ -8,11 +8,11 @@ import pytest
 import yaml
 from playwright.async_api import expect
 
-from actors.web import users
-from actors.web.console import routes, sharing
-from actors.web.console.alarms import acknowledgements, history, records, screen, trial
-from actors.web.console.key import new_key
-from actors.web.portal.alarm_log import AlarmResult
+from actors.services.web import users
+from actors.services.web.console import routes, sharing
+from actors.services.web.console.alarms import acknowledgements, history, records, screen, trial
+from actors.services.web.console.key import new_key
+from actors.services.web.portal.alarm_log import AlarmResult
 from cluster.client import Client, connect
 from cluster.config import config_from
 from cluster.errors import ConnectionLostError, KittiwakeError

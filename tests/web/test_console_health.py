@@ -11,8 +11,8 @@ from playwright.async_api import expect
 
 from actors.broker.edge.control import UplinkReport, serving_uplink
 from actors.broker.process.logs import LogHandler
-from actors.links.health import links_directory
-from actors.web.console import sinks, watch
+from actors.services.links.health import links_directory
+from actors.services.web.console import sinks, watch
 from cluster.config.logs import LogSettings
 from cluster.errors import KittiwakeError
 from cluster.health import verdict as health

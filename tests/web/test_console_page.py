@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from playwright.async_api import expect
 
-from actors.web.console.key import new_key
+from actors.services.web.console.key import new_key
 from cluster.errors import KittiwakeError
 from cluster.mqtt.packets import PublishPacket
 from tests.support.mqtt.device import Device
@@ -180,7 +180,7 @@ async def test_workers_are_shown_with_their_slices(tmp_path, browser, monkeypatc
         for one in status["members"]:  # an in-memory cluster has no processes
             one.update(worker=one["slot"], shared_process=f"shared-{one['slot']}", measures={"useful_share": 0.2})
         monkeypatch.setattr(type(console.cluster.admin), "status", lambda _: asyncio.sleep(0, status))
-        monkeypatch.setattr("actors.web.console.watch.SAMPLE_S", 0.05)
+        monkeypatch.setattr("actors.services.web.console.watch.SAMPLE_S", 0.05)
         async with opened(browser, f"{console.url}/cluster#{console.key}") as page:
             await press(page, "link", "More")
             await expect(page.get_by_text("in worker 1")).to_have_count(4)

@@ -10,9 +10,9 @@ import aiohttp
 import msgspec
 import pytest
 
-from actors.web.console.devices import charts, directory, gateways, index, scanning, screen
-from actors.web.console.key import new_key
-from actors.web.site import Site
+from actors.services.web.console.devices import charts, directory, gateways, index, scanning, screen
+from actors.services.web.console.key import new_key
+from actors.services.web.site import Site
 from cluster.client import connect
 from cluster.config import config_from
 from cluster.mqtt.packets import PubackPacket, PublishPacket

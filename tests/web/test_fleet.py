@@ -12,10 +12,10 @@ import pytest
 import yaml
 from playwright.async_api import expect
 
-from actors.web.history import index
-from actors.web.history.devices import crossings_of
-from actors.web.history.timelines import Timeline
-from actors.web.portal.series import Bounds, Measurement, StationSeries
+from actors.services.web.history import index
+from actors.services.web.history.devices import crossings_of
+from actors.services.web.history.timelines import Timeline
+from actors.services.web.portal.series import Bounds, Measurement, StationSeries
 from cluster.config import config_from
 from cluster.readings.limits import limits_from
 from tests.support.manual import blocks

@@ -22,9 +22,9 @@ import msgspec
 import pytest
 
 from actors.broker.storage.users_file import write_users
-from actors.web.history import follower, index, routes
-from actors.web.output import attributes_in
-from actors.web.site import Site
+from actors.services.web.history import follower, index, routes
+from actors.services.web.output import attributes_in
+from actors.services.web.site import Site
 from cluster.output.rows import Row, table_of
 from cluster.readings.reading import Reading
 from cluster.testing import LocalCluster
@@ -182,7 +182,7 @@ async def test_a_new_quantity_a_new_output_and_a_damaged_file_are_read_from_the_
 
 KILLED_WHILE_FILLING = """
 import asyncio, itertools, os, signal, sqlite3, sys
-from actors.web.history import follower
+from actors.services.web.history import follower
 from cluster.config import config_from
 from tests.support.web.history import public_history
 

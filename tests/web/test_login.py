@@ -7,9 +7,9 @@ import time
 import pytest
 from playwright.async_api import expect
 
-from actors.web import sessions, visitors
-from actors.web.history import index
-from actors.web.history.index import HOUR_MS, NewReadings, Point
+from actors.services.web import sessions, visitors
+from actors.services.web.history import index
+from actors.services.web.history.index import HOUR_MS, NewReadings, Point
 from cluster.users.secrets import stored_secret
 from tests.support.processes import eventually
 from tests.support.users import tokens
@@ -90,7 +90,7 @@ async def test_a_truck_that_changes_customer_leaves_its_past_and_its_alarms_behi
 
 @pytest.mark.full
 async def test_the_first_login_shows_a_truck_that_only_the_history_knows(tmp_path, monkeypatch):
-    monkeypatch.setattr("actors.web.feed.HISTORY_LAG_S", 3600)
+    monkeypatch.setattr("actors.services.web.feed.HISTORY_LAG_S", 3600)
     write(tmp_path, [truck("acme-1", 5), truck("bolt-2", 5)])
     async with fleet_of(tmp_path, STORED) as fleet, await asking(await fleet.visitor("acme"), "temp") as websocket:
         await asyncio.wait_for(stations_become(websocket, {"acme-1"}), 20)

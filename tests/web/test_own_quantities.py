@@ -4,8 +4,8 @@ import aiohttp
 import pytest
 from playwright.async_api import expect
 
-from actors.web.portal import quantities
-from actors.web.portal.quantities import Quantities
+from actors.services.web.portal import quantities
+from actors.services.web.portal.quantities import Quantities
 from cluster.helpers.installation import CONFIGS
 from tests.support.web.browser import accessibility_findings, opened
 from tests.web.city_support import city

@@ -16,10 +16,10 @@ import pytest
 from playwright.async_api import expect
 
 from actors.broker.storage.map_quantities import with_map_decision
-from actors.web.console.devices import index as device_index
-from actors.web.console.devices import scanning
-from actors.web.history import index
-from actors.web.portal.positions import POSITION, ROLLOVER_S, TrackerClocks, fix_time_s
+from actors.services.web.console.devices import index as device_index
+from actors.services.web.console.devices import scanning
+from actors.services.web.history import index
+from actors.services.web.portal.positions import POSITION, ROLLOVER_S, TrackerClocks, fix_time_s
 from cluster.coordinator.stored_state import StoredState
 from cluster.helpers import log_once
 from cluster.output.rows import Row, table_of

@@ -19,13 +19,13 @@ from playwright.async_api import async_playwright, expect
 from yarl import URL
 
 from actors.commands import sink as sink_commands
-from actors.sinks.consumer import UndeliverableError
-from actors.web import zones
-from actors.web.child import web_child
-from actors.web.console.alarms.records import RecordStore
-from actors.web.listening import check_files
-from actors.web.push import listing, outbox, protocol, runner, services
-from actors.web.site import Site
+from actors.services.sinks.consumer import UndeliverableError
+from actors.services.web import zones
+from actors.services.web.child import web_child
+from actors.services.web.console.alarms.records import RecordStore
+from actors.services.web.listening import check_files
+from actors.services.web.push import listing, outbox, protocol, runner, services
+from actors.services.web.site import Site
 from cluster import connect
 from cluster.config import Config
 from cluster.config.web import WebPush, WebSettings

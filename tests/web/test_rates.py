@@ -5,7 +5,7 @@ import copy
 
 import pytest
 
-from actors.web.console.overview import cluster_screen, sample_of
+from actors.services.web.console.overview import cluster_screen, sample_of
 from tests.support.brokers.edge import edge_broker
 
 BATCH = 149

@@ -15,11 +15,11 @@ from aiohttp.test_utils import make_mocked_request
 from actors.broker.clients import service_login
 from actors.broker.storage.users_file import write_users
 from actors.commands.certificates import new_certificates
-from actors.web import feed, files
-from actors.web.guard import visitor_address
-from actors.web.listening import check_page
-from actors.web.portal import viewers
-from actors.web.site import Site
+from actors.services.web import feed, files
+from actors.services.web.guard import visitor_address
+from actors.services.web.listening import check_page
+from actors.services.web.portal import viewers
+from actors.services.web.site import Site
 from cluster.config import WebSettings, config_from, load_config
 from cluster.errors import KittiwakeError
 from cluster.testing import LocalCluster
@@ -160,7 +160,7 @@ async def test_the_forwarded_address_counts_only_behind_a_named_proxy(tmp_path, 
 @pytest.mark.full
 async def test_visitors_see_what_the_pages_user_may_receive_also_after_a_change(tmp_path, monkeypatch):
     monkeypatch.setattr(feed, "RETRY_S", 0.05)
-    monkeypatch.setattr("actors.web.users.POLL_S", 0.05)
+    monkeypatch.setattr("actors.services.web.users.POLL_S", 0.05)
     config = config_from({"data_directory": str(tmp_path)})
 
     def allow(district):

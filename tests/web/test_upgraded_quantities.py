@@ -10,8 +10,8 @@ import pytest
 
 from actors.broker.clients.service_login import local_client
 from actors.broker.storage.store import CoordinatorStore, store_path
-from actors.web.history import index
-from actors.web.site import Site
+from actors.services.web.history import index
+from actors.services.web.site import Site
 from cluster.coordinator.stored_state import StoredState
 from cluster.helpers import log_once
 from tests.support.brokers.edge import edge_broker

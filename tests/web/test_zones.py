@@ -7,10 +7,10 @@ import time
 import pytest
 from playwright.async_api import expect
 
-from actors.sinks.messages import message_text
-from actors.web import zones
-from actors.web.console.alarms import history, screen
-from actors.web.console.devices import directory
+from actors.services.sinks.messages import message_text
+from actors.services.web import zones
+from actors.services.web.console.alarms import history, screen
+from actors.services.web.console.devices import directory
 from cluster.language.geo import metres_between
 from cluster.language.zones import Zone, zones_literal
 from tests.support.waiting import deadline

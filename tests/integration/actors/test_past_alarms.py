@@ -6,7 +6,7 @@ import time
 import aiomqtt
 import pytest
 
-from actors.web.console.alarms import trial
+from actors.services.web.console.alarms import trial
 from cluster import connect
 from cluster.messages import Definition
 from tests.support.brokers.edge import edge_broker

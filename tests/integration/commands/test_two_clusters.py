@@ -15,7 +15,7 @@ import pytest
 from actors.broker.process.logs import account
 from actors.broker.startup.owners import ForeignDataError, take_data
 from actors.broker.storage.output_storage import output_location
-from actors.pipeline.owning import OwnTables
+from actors.services.pipeline.owning import OwnTables
 from bench.common.brokers import KITTIWAKE
 from bench.common.servers import unused_port
 from cluster.config import load_config

@@ -19,8 +19,8 @@ from actors.broker.storage.shared_store import cached_document, open_store, read
 from actors.broker.storage.stored_users import change_users, import_users, local_users_warning, users_reader
 from actors.broker.storage.users_file import write_users
 from actors.commands.user_change import admin_for
-from actors.web.console.key import new_key, read_key
-from actors.web.users import KnownUsers
+from actors.services.web.console.key import new_key, read_key
+from actors.services.web.users import KnownUsers
 from bench.common.servers import unused_port
 from cluster.config import Config, StoreSettings
 from tests.integration.commands.user_store_support import Machine

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from actors.links.running import LinkSettings, running_link
+from actors.services.links.running import LinkSettings, running_link
 from cluster import connect
 from cluster.links.directions import LinkOptions
 from cluster.payloads.reader import PayloadReader

@@ -8,7 +8,7 @@ import pytest
 from actors.broker.listener.certificate_files import CertificateFiles
 from actors.broker.runtime import file_watch
 from actors.broker.runtime.login_files import LoginFiles
-from actors.ngsi.server import serving
+from actors.services.ngsi.server import serving
 from cluster.config import Config, TlsFiles, config_from
 from cluster.config.paths import file_keys
 from cluster.messages import Users

@@ -17,8 +17,8 @@ from unittest.mock import AsyncMock
 import msgspec
 from msgspec.structs import replace
 
-from actors.sinks import consumer, sink
-from actors.sinks.queues import SinkQueues
+from actors.services.sinks import consumer, sink
+from actors.services.sinks.queues import SinkQueues
 from cluster.admin import Admin
 from cluster.config.sinks import KafkaSink, Sink
 from cluster.errors import KittiwakeError

@@ -4,7 +4,7 @@ import contextlib
 
 import msgspec
 
-from actors.links.running import LinkSettings, running_link
+from actors.services.links.running import LinkSettings, running_link
 from cluster.links.directions import LinkOptions
 from cluster.mqtt.packets import Properties, PubackPacket, PublishPacket, TopicRequest
 from cluster.uplink.settings import BrokerSettings

@@ -7,7 +7,7 @@ import socket
 from axe_playwright_python.async_playwright import Axe
 from playwright.async_api import async_playwright, expect
 
-from actors.web.server import serving
+from actors.services.web.server import serving
 from tests.support.waiting import WAIT_LIMIT_S
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")

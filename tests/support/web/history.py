@@ -1,8 +1,8 @@
 """Stores readings for the map's history, and reads its charts."""
 
-from actors.web.history.follower import RECENT_MAX, History
-from actors.web.portal.quantities import Quantities
-from actors.web.users import KnownUsers, Visitor
+from actors.services.web.history.follower import RECENT_MAX, History
+from actors.services.web.portal.quantities import Quantities
+from actors.services.web.users import KnownUsers, Visitor
 from cluster.config import config_from
 from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row

@@ -12,9 +12,9 @@ import pytest
 import yaml
 
 from actors.broker.storage.users_file import write_users
-from actors.web import users
-from actors.web.api import logins
-from actors.web.site import Site
+from actors.services.web import users
+from actors.services.web.api import logins
+from actors.services.web.site import Site
 from cluster import connect
 from cluster.users.secrets import stored_secret
 from tests.support.brokers.edge import edge_broker

@@ -11,7 +11,7 @@ from aiohttp import web
 from msgspec.structs import replace
 from yarl import URL
 
-from actors.ngsi.server import serving
+from actors.services.ngsi.server import serving
 from tests.support.brokers.edge import edge_broker
 from tests.support.waiting import WAIT_LIMIT_S, deadline
 

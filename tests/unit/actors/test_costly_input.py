@@ -9,8 +9,8 @@ import pytest
 
 from actors.broker.listener import client_socket
 from actors.broker.listener.mqtt_socket import READ_BYTES, MqttSocket, WebRules
-from actors.web import bodies
-from actors.web.api.forms import HttpError
+from actors.services.web import bodies
+from actors.services.web.api.forms import HttpError
 from cluster.client.core.attributes import AttributePacker
 from cluster.config import config_from
 from cluster.errors import RejectedError

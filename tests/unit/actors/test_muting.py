@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
-from actors.sinks.muting import MutingDestination
+from actors.services.sinks.muting import MutingDestination
 from cluster.client import Notification
 from cluster.conditions.mutes import Mute, MuteState
 from cluster.wire.frames import Facts

@@ -10,7 +10,7 @@ import pytest
 from actors.broker.storage.recording import Recorder
 from actors.broker.storage.session_store import delete_sessions
 from actors.demo import proof
-from actors.web.console.devices import screen
+from actors.services.web.console.devices import screen
 from cluster.config import Config, config_from
 from cluster.errors import KittiwakeError
 from cluster.helpers.files import replace_file
@@ -67,8 +67,8 @@ def test_the_demos_report_keeps_an_earlier_output(tmp_path):
 def test_the_demo_keeps_the_state_of_a_configured_cluster(tmp_path, monkeypatch):
     launch = MagicMock(side_effect=KittiwakeError("not started"))
     monkeypatch.setattr("actors.launch.launch", launch)
-    monkeypatch.setattr("actors.web.child.web_child", lambda *_: nullcontext())
-    monkeypatch.setattr("actors.web.listening.check_page", lambda _: None)
+    monkeypatch.setattr("actors.services.web.child.web_child", lambda *_: nullcontext())
+    monkeypatch.setattr("actors.services.web.listening.check_page", lambda _: None)
     monkeypatch.setattr(proof, "Oracle", lambda *_: nullcontext())
     sinks = {"chat": {"filter": "true", "webhook": {"url": "http://127.0.0.1:9"}}}
     config = config_from({"data_directory": str(tmp_path), "output": {"path": str(tmp_path / "out")}, "sinks": sinks})

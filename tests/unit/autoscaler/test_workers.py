@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from actors.broker.storage.recording import Recorder, Recording
 from actors.commands.capacity_plan import plan
 from actors.commands.top_view import TopView, screen
-from actors.web.console.overview import cluster_screen, sample_of, size_screen
+from actors.services.web.console.overview import cluster_screen, sample_of, size_screen
 from autoscaler.controller import Controller
 from autoscaler.decision_metrics import DecisionMetrics
 from autoscaler.explain import document, text_of

@@ -13,12 +13,12 @@ from unittest.mock import AsyncMock
 import pytest
 
 import actors.launch
-import actors.sinks.supervisor
-import actors.web.addresses
-import actors.web.child
+import actors.services.sinks.supervisor
+import actors.services.web.addresses
+import actors.services.web.child
 from actors.commands import broker as module
 from actors.commands.broker import Incidents
-from actors.web.console.key import new_key
+from actors.services.web.console.key import new_key
 from cluster.config import Config, load_config
 from cluster.errors import KittiwakeError
 from tests.support.clients.cli import LOST, STATUS, interrupt, kittiwake
@@ -54,10 +54,14 @@ class Launched:
         self.broker: Any = Broker()
         monkeypatch.setattr(actors.launch, "launch", self._launch)
         monkeypatch.setattr(
-            actors.web.child, "web_child", lambda config, say: nullcontext(SimpleNamespace(url=PAGE, update=None))
+            actors.services.web.child,
+            "web_child",
+            lambda config, say: nullcontext(SimpleNamespace(url=PAGE, update=None)),
         )
-        monkeypatch.setattr(actors.sinks.supervisor, "starting_sinks", lambda config, log: nullcontext(AsyncMock()))
-        monkeypatch.setattr(actors.web.addresses, "new_key", lambda config: "KEY")
+        monkeypatch.setattr(
+            actors.services.sinks.supervisor, "starting_sinks", lambda config, log: nullcontext(AsyncMock())
+        )
+        monkeypatch.setattr(actors.services.web.addresses, "new_key", lambda config: "KEY")
         monkeypatch.setattr(module, "WATCH_S", 0)
         monkeypatch.setattr(module, "in_container", lambda: False)
 
@@ -105,7 +109,7 @@ def test_only_a_terminal_gets_the_key_of_the_console(launched: Launched, monkeyp
     outer, inner = os.openpty()
     with open(outer, "rb"), open(inner, "w") as terminal, monkeypatch.context() as patch:
         patch.setattr("sys.stderr", terminal)
-        assert actors.web.addresses.address_lines(Config(), PAGE)[0].endswith(f"{PAGE}cluster#KEY")
+        assert actors.services.web.addresses.address_lines(Config(), PAGE)[0].endswith(f"{PAGE}cluster#KEY")
 
 
 def test_a_command_prints_the_key_and_creates_none(tmp_path: Path) -> None:

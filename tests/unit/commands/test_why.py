@@ -15,7 +15,7 @@ from click.testing import CliRunner, Result
 
 import actors.broker.clients.admin_client
 from actors.cli import main
-from actors.web.console.why import pasted
+from actors.services.web.console.why import pasted
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.language import parse

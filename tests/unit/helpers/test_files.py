@@ -17,7 +17,7 @@ from actors.broker.storage.dead_letter_files import DeadLetters
 from actors.broker.storage.ngsi_key import ngsi_key
 from actors.broker.storage.store import AutoscalerFile
 from actors.broker.storage.users_file import write_users
-from actors.web.console.key import new_key
+from actors.services.web.console.key import new_key
 from cluster.config import Config
 from cluster.helpers.files import replace_file
 

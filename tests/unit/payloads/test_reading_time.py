@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.sinks.messages import time_of
+from actors.services.sinks.messages import time_of
 from cluster.readings.reading import ReadingColumns, readings_of
 from tests.support.inputs.publications import CASES, NOW
 from tests.support.sinks import notification

@@ -7,7 +7,7 @@ import cbor2
 import msgspec
 import pytest
 
-from actors.ngsi.storage import WRITER
+from actors.services.ngsi.storage import WRITER
 from cluster.conditions.runner import new_instance
 from cluster.config import config_from
 from cluster.errors import ConfigError

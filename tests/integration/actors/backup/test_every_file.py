@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-import actors.web
+import actors.services.web
 import configs
 from actors.backup.archive import ArchiveWriter
 from actors.backup.references import ReferencedFiles
@@ -88,7 +88,7 @@ def everything(folder):
         "devices.csv": "device,floor\nd1,3\n",
         "policy.yaml": (Path(configs.__path__[0]) / "workers.yaml").read_text(),
         "limits.yaml": (Path(configs.__path__[0]) / "limits.yaml").read_text(),
-        "outline.json": (Path(actors.web.__path__[0]) / "page/outlines/laro.json").read_text(),
+        "outline.json": (Path(actors.services.web.__path__[0]) / "page/outlines/laro.json").read_text(),
         "areas/yard.wkt": "POLYGON ((24 60, 25 60, 25 61, 24 60))",
         ERASURE: "{}",
     }

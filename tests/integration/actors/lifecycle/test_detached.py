@@ -205,7 +205,7 @@ async def test_a_coordinator_that_is_handing_over_counts_as_running(monkeypatch)
 @pytest.mark.full
 @conversation
 async def test_up_waits_for_the_sinks_and_names_those_that_have_not_started(machines, tmp_path, monkeypatch):
-    monkeypatch.setattr("actors.sinks.supervisor.START_S", 0.05)
+    monkeypatch.setattr("actors.services.sinks.supervisor.START_S", 0.05)
     monkeypatch.setattr(ClusterServices, "_run_sinks", lambda _: asyncio.sleep(0))
     config = machines[0].config
     async with coordinator(config, tmp_path / "first"):

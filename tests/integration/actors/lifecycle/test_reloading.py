@@ -25,7 +25,7 @@ from actors.broker.storage.store import CoordinatorStore, store_path
 from actors.cli import main
 from actors.commands.broker import started_file
 from actors.lifecycle import reloading as module
-from actors.sinks.supervisor import running_sinks
+from actors.services.sinks.supervisor import running_sinks
 from cluster import connect
 from cluster.config import load_config
 from cluster.config.changes import differing

@@ -70,7 +70,7 @@ def bucket(monkeypatch):
     """The storage behind every `s3://` URI."""
     bucket = Bucket()
     monkeypatch.setattr("actors.broker.storage.output_storage.open_disk", lambda _: bucket)
-    monkeypatch.setattr("actors.web.output._listings", {})
+    monkeypatch.setattr("actors.services.web.output._listings", {})
     return bucket
 
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 from actors.broker.storage import output_writer
 from actors.broker.storage.output_writer import OutputWriter
-from actors.web.history import follower
+from actors.services.web.history import follower
 from cluster.messages import AppendOutput
 from cluster.output import listing
 from cluster.output.manifest import Claim

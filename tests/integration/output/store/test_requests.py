@@ -5,10 +5,10 @@ from collections import Counter
 
 import pytest
 
-from actors.web import output
-from actors.web.history import follower
-from actors.web.history.index import HistoryIndex
-from actors.web.output import open_output
+from actors.services.web import output
+from actors.services.web.history import follower
+from actors.services.web.history.index import HistoryIndex
+from actors.services.web.output import open_output
 from cluster.config import Config, OutputSettings, StoreSettings
 from cluster.connection_point.past.cuts import CutRequests
 from cluster.output.disk import open_disk

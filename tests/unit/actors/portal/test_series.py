@@ -6,9 +6,9 @@ from statistics import fmean
 
 import pytest
 
-from actors.web.portal import stations as module
-from actors.web.portal.series import Bounds, Measurement
-from actors.web.portal.stations import MapLimit, Stations
+from actors.services.web.portal import stations as module
+from actors.services.web.portal.series import Bounds, Measurement
+from actors.services.web.portal.stations import MapLimit, Stations
 from cluster.readings.limits import Limit
 
 NEEDED = {1: 1, 8: 6, 24: 18}

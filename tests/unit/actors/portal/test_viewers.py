@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from actors.web.portal.query import Area, MapQuery
-from actors.web.portal.series import Measurement
-from actors.web.portal.viewers import LINGER_MS, PICTURES_MAX, Portal
+from actors.services.web.portal.query import Area, MapQuery
+from actors.services.web.portal.series import Measurement
+from actors.services.web.portal.viewers import LINGER_MS, PICTURES_MAX, Portal
 from cluster.config import WebSettings
 from cluster.errors import RefusedError
 from cluster.language import parse

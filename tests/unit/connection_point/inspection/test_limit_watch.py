@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.web.console.overview import cluster_screen
+from actors.services.web.console.overview import cluster_screen
 from cluster.config import ClientLimits, Durable, FoldingSettings, ValidSettings
 from cluster.connection_point.inspection import limit_watch
 from cluster.health.verdict import faults_in, verdict_lines, warnings_in

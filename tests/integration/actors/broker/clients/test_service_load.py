@@ -4,7 +4,7 @@ import pytest
 
 from actors.broker.clients import service_load
 from actors.broker.edge.broker import single_process_broker
-from actors.web.console.overview import cluster_screen
+from actors.services.web.console.overview import cluster_screen
 from cluster.config import config_from
 from cluster.coordinator import service_loads
 from tests.support.conversation import conversation

@@ -13,10 +13,10 @@ from actors.broker.edge.broker import single_process_broker
 from actors.broker.edge.control import SOCKET_FILE, UplinkReport, serving_uplink
 from actors.broker.storage.session_stores import read_dead_letters
 from actors.cli import main
-from actors.links.health import links_directory, with_link_faults
-from actors.web.console.overview import cluster_screen
-from actors.web.console.watch import ClusterWatch
-from actors.web.site import Site as WebSite
+from actors.services.links.health import links_directory, with_link_faults
+from actors.services.web.console.overview import cluster_screen
+from actors.services.web.console.watch import ClusterWatch
+from actors.services.web.site import Site as WebSite
 from cluster import connect
 from cluster.coordinator import start_gate
 from cluster.coordinator.machine import Coordinator
@@ -145,7 +145,7 @@ async def test_a_dead_webhook_shows_in_the_status_the_console_and_the_metrics(tm
         assert (await status("--processes-only")).exit_code == 0
         with monkeypatch.context() as patch:
             full = {"coordinator": {"disk_full": 1}}
-            patch.setattr("actors.links.health.with_link_faults", lambda document: document | full)
+            patch.setattr("actors.services.links.health.with_link_faults", lambda document: document | full)
             assert (await status("--processes-only", "--json")).exit_code == 1
         banner = cluster_screen(await broker.admin.status(), None, [], 0)["findings"][0]
         assert banner["level"] == "bad"

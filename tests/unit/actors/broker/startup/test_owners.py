@@ -12,8 +12,8 @@ from actors.backup.restoring import restore_backup
 from actors.broker.startup.owners import ForeignDataError, foreign_tables, take_data, take_output
 from actors.broker.storage.owner_records import recorded_owner
 from actors.broker.storage.store import CoordinatorStore
-from actors.pipeline.loader import Loader
-from actors.pipeline.owning import OwnTables
+from actors.services.pipeline.loader import Loader
+from actors.services.pipeline.owning import OwnTables
 from cluster.config import config_from, load_config
 from cluster.health.verdict import warnings_in
 from cluster.output.leases import LEASE_S

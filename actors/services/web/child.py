@@ -1,0 +1,72 @@
+"""Runs the web server as a child process (`__main__.py`).
+
+The parent is `kittiwake up`, `kittiwake demo`, or the coordinator of a detached cluster. It owns the listening socket,
+so the address is stable and browsers queue during a restart. The child reads the configuration from stdin, and then
+the demo's status updates.
+"""
+
+import contextlib
+import socket
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from pathlib import Path
+
+from actors.broker.process.child_process import ChildProcess
+from actors.services.web.listening import listen, page_url, with_api_devices
+from cluster.config import Config
+from cluster.helpers.files import stamp_of
+from cluster.helpers.installation import installed_name
+
+NICENESS = 5
+"""Added to the child's niceness, so that the cluster's processes take priority."""
+
+
+def _inputs_of(config: Config) -> object:
+    """Return the reloadable settings that the web process uses, and the state of the files that it reads only once."""
+    web = config.web
+    files = [stamp_of(Path(path)) for path in (web.limits, web.outline) if path is not None]
+    return web, files, config.client_port.tls, (config.mqtt.payloads, config.mqtt.devices) if web.api else None
+
+
+class WebChild(ChildProcess):
+    def __init__(
+        self, config: Config, listener: socket.socket, say: Callable[[str], None], host: str | None = None
+    ) -> None:
+        command = [installed_name("actors.services.web"), str(listener.fileno())]
+        super().__init__("web", command, [config, None], say, pass_fds=[listener.fileno()], niceness=NICENESS)
+        self._url_of = partial(page_url, listener=listener, machine=host)
+        self.url = self._url_of(config)
+        self._inputs = _inputs_of(config)
+        self._news: dict[str, int] = {}
+
+    async def update(self, config: Config) -> None:
+        """Apply a reloaded configuration. Restart the process only if it is affected: a restart ends all logins."""
+        self.documents[0] = config
+        if self._inputs != (inputs := _inputs_of(config)):
+            self._inputs, self.url = inputs, self._url_of(config)
+            await self.restart()
+
+    def announce(self, **news: int) -> None:
+        """Update the demo status shown in the page's header."""
+        self._news |= news
+        self.documents[1] = self._news
+        self.write(self._news)
+
+
+@contextlib.asynccontextmanager
+async def web_child(
+    config: Config, say: Callable[[str], None], host: str | None = None
+) -> AsyncIterator[WebChild | None]:
+    """Run the web process within the block, or yield None if it is disabled.
+
+    Args:
+        say: Receives warnings and restart messages.
+        host: The host in the page's URL if `web.host` is a wildcard address. None uses loopback.
+    """
+    if not config.web.enabled:
+        yield None
+        return
+    with listen(config.web) as listener:
+        child = WebChild(with_api_devices(config, say), listener, say, host)
+        async with child.run():
+            yield child

@@ -1,0 +1,16 @@
+"""The console's Devices screen, which is built from the matched output and so adds no subscription to the cluster.
+
+    screen     the requests of the list, the topic tree and a device's page
+    directory  keeps one index up to date for each distinct permission
+    index      the SQLite file with each device's last values, its topics, and the gateways
+    scanning   selects rows of the output by permission and device, in vectorised code
+    lookup     finds the device of an alarm, and the values that identify a device
+    charts     reads a device's values from the output, newest first, and thins them
+    gateways   asks the cluster which gateways are connected
+
+See docs/reference/devices.md.
+"""
+
+from actors.services.web.console.devices.screen import DevicesScreen
+
+__all__ = ["DevicesScreen"]

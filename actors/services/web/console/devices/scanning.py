@@ -1,0 +1,191 @@
+"""Selects rows of the matched output by permission and by device. All calls block, and the module imports pyarrow.
+
+Python sees only each device's newest rows, so the cost of a step depends little on how often the devices report.
+
+Each of ATTRIBUTE_COLUMNS holds the attributes of one type, as a flat list of entries with each row's bounds. The rows
+{a: 1, b: 2}, {} and {a: 3} have the names [a, b, a] and the bounds [0, 2, 2, 3], so `row_of_entry` is [0, 0, 2].
+
+A message that is no plain reading, such as a will, has a *mark* (`About`) with its kind and its device's names.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from actors.services.web.console.devices.index import AVAILABILITY, BEAT_S, BEATS, NAME_CHARACTERS, Fix, Sighting
+from actors.services.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in
+from actors.services.web.portal.positions import TrackerClocks, fix_time_s, position_in
+from cluster.config.ngsi import SERVER_CLIENT_ID
+from cluster.language.denormalise import tree_of_normal
+from cluster.language.normal import NormalForm, Value
+from cluster.language.text import tree_of_text
+from cluster.output.evaluate import true_rows
+from cluster.output.reader import Log
+from cluster.output.rows import fixed
+from cluster.payloads.device_messages import FALLBACKS, READING, SPARKPLUG_TYPE, station_name
+from cluster.readings.reading import ReadingColumns
+from cluster.wire.content import CONTENT, About, about_of
+from cluster.wire.reserved import RECORD_ATTRIBUTES
+from cluster.wire.results import DERIVED_ATTRIBUTE, PUBLISHER_PREFIX
+
+STEP_ROWS = 100_000
+STEP_BYTES: Final = 32 << 20
+"""The maximum rows of one step, and their approximate maximum size in memory."""
+
+_Numbers = np.ndarray[Any, Any]
+_MARK: Final = r'^(?P<mark>..\{"about":.*\n)'
+"""The part of a content before its payload, if it has the mark that `about_of` reads."""
+_RESULTS: Final = tree_of_text(f"exists {DERIVED_ATTRIBUTE}")
+_RECORDS: Final = tree_of_text(" or ".join(f"exists {name}" for name in sorted(RECORD_ATTRIBUTES)))
+
+
+def step_rows(output: Log, slot: int, first: int, stop: int) -> int:
+    """Return how many rows of a range to read at once."""
+    row_bytes = max((one.memory // one.rows for one in output.segments(slot, first, stop)), default=0)
+    return max(min(STEP_ROWS, STEP_BYTES // max(row_bytes, 1)), 1)
+
+
+def readings_in(
+    output: Log, slot: int, offsets: range, permitted: NormalForm, keys: Sequence[str], device: str | None = None
+) -> Iterator[pa.RecordBatch]:
+    """Yield the readings that match a permission, with the columns `device` and `kind`.
+
+    Without `device`, yield those of all devices, and their wills and availability messages too.
+    """
+    kinds = pa.array([READING, *AVAILABILITY] if device is None else [READING])
+    tree = tree_of_normal(permitted)
+    for table in output.rows(slot, offsets.start, offsets.stop, ["publisher", "time_accepted", *ATTRIBUTE_COLUMNS]):
+        for batch in filter(len, table.to_batches()):
+            rows = with_devices(batch, keys)
+            if device is not None and not len(rows := rows.filter(pc.equal(rows["device"], device))):
+                continue
+            # Leave out the results of rules, and the NGSI server's own records.
+            wanted = ~(np.asarray(pc.starts_with(rows["publisher"], PUBLISHER_PREFIX)) | true_rows(_RESULTS, rows))
+            wanted &= ~(np.asarray(pc.equal(rows["publisher"], SERVER_CLIENT_ID)) & true_rows(_RECORDS, rows))
+            wanted &= np.asarray(pc.is_in(rows["kind"], kinds))
+            if tree is not None:
+                wanted &= true_rows(tree, rows)
+            if wanted.any():
+                yield rows if wanted.all() else rows.take(fixed(np.flatnonzero(wanted)))
+
+
+def timed_attributes(rows: pa.RecordBatch) -> Iterator[tuple[dict[str, Value], float]]:
+    """Yield each row's attributes, and the Unix time at which the cluster accepted it."""
+    table = pa.Table.from_batches([rows])
+    return zip(attributes_in(table), (one / 1e6 for one in microseconds_in(table, "time_accepted")), strict=True)
+
+
+def sightings_in(batches: list[pa.RecordBatch], readings: ReadingColumns) -> Iterator[Sighting]:
+    """Yield, in order, the rows with a device's newest position, last value of an attribute, or last use of a topic."""
+    if not batches:
+        return
+    (rows,) = pa.Table.from_batches(batches).combine_chunks().to_batches()
+    # Each kind counts as a device of its own here, so that a will neither hides a reading nor shortens the interval.
+    devices = _numbered(rows["device"]) * (1 + len(AVAILABILITY)) + _numbered(rows["kind"])
+    topics = _texts(rows, "topic")
+    kept = [_last_of_each_pair(devices, _numbered(topics))]
+    kept.append(np.flatnonzero(pc.match_substring(topics, "/NDEATH/").fill_null(False)))  # the last may not count
+    located = np.zeros(len(rows), bool)
+    for column in ATTRIBUTE_COLUMNS:  # each holds the attributes of one type
+        bounds = rows[column].offsets.to_numpy()
+        names = (rows[column].values if column == "nulls" else rows[column].keys)[bounds[0] : bounds[-1]]
+        row_of_entry = np.repeat(np.arange(len(rows)), np.diff(bounds))
+        kept.append(row_of_entry[_last_of_each_pair(devices[row_of_entry], _numbered(names))])
+        located[row_of_entry[np.asarray(pc.equal(names, readings.latitude))]] = True
+    fixes = _newest_fixes(rows, devices, np.flatnonzero(located), readings)
+    kept_rows = np.unique(np.concatenate([*kept, np.array(list(fixes), np.int64)]))
+
+    # A beat is a period of BEAT_S in which a device has published. Sort the distinct pairs of device and beat, packed
+    # into one integer each, so that `beats[begin:end]` are the last BEATS beats of a kept row's device.
+    beats = rows["time_accepted"].view(pa.int64()).to_numpy() // (BEAT_S * 1_000_000)
+    owners, beats = np.divmod(np.unique(devices << 32 | beats), 1 << 32)
+    ends = np.searchsorted(owners, devices[kept_rows], "right")
+    begins = np.maximum(np.searchsorted(owners, devices[kept_rows]), ends - BEATS)
+
+    rows = rows.take(fixed(kept_rows))
+    columns = rows["device"].to_pylist(), rows["publisher"].to_pylist(), _texts(rows, CONTENT).to_pylist()
+    for (attributes, seen_s), name, publisher, content, begin, end, row in zip(
+        timed_attributes(rows), *columns, begins.tolist(), ends.tolist(), kept_rows.tolist(), strict=True
+    ):
+        yield Sighting(name, publisher, seen_s, attributes, content, beats[begin:end].tolist(), fixes.get(row))
+
+
+def _newest_fixes(
+    rows: pa.RecordBatch, devices: _Numbers, located: _Numbers, columns: ReadingColumns
+) -> dict[int, Fix]:
+    """Return each device's newest position among the `located` rows, by the number of its row."""
+    clocks, newest = TrackerClocks(columns), dict[int, tuple[Fix, int]]()
+    newest_s = np.full(devices.max() + 1, -np.inf)
+
+    def read(chosen: _Numbers) -> None:
+        timed = timed_attributes(rows.take(fixed(chosen)))
+        for row, device, (attributes, seen_s) in zip(chosen.tolist(), devices[chosen].tolist(), timed, strict=True):
+            if place := position_in(attributes, columns):
+                fix = Fix(fix_time_s(clocks.time_s(str(device), attributes, seen_s), seen_s), seen_s, *place)
+                if device not in newest or fix >= newest[device][0]:
+                    newest[device], newest_s[device] = (fix, row), fix.time_s
+
+    # A position is not newer than its arrival, so a device's last row usually rules out all its others.
+    read(last := located[_last_of_each_pair(devices[located], np.zeros_like(located))])
+    accepted_s = rows["time_accepted"].view(pa.int64()).to_numpy()[located] / 1e6
+    read(np.setdiff1d(located[accepted_s + 1 >= newest_s[devices[located]]], last))
+    return {row: fix for fix, row in newest.values()}
+
+
+def with_devices(rows: pa.RecordBatch, keys: Sequence[str]) -> pa.RecordBatch:
+    """Add the columns `device` and `kind`: the vectorised `device_name` and `message_kind` of `device_messages.py`.
+
+    A row without any name is listed under its publisher.
+    """
+    marks = pc.struct_field(pc.extract_regex(_texts(rows, CONTENT), _MARK), 0).dictionary_encode(null_encoding="encode")
+    abouts = [about_of({CONTENT: one}) or About(READING) for one in marks.dictionary.to_pylist()]
+
+    def marked(read: Callable[[About], str | None]) -> pa.Array:
+        return pa.array(map(read, abouts), pa.string()).take(marks.indices)
+
+    def part(name: str) -> pa.Array:
+        """Return each row's value of an attribute as text, or else the value in its mark, or else null."""
+        texts = _texts(rows, name)
+        texts = pc.if_else(pc.equal(texts, ""), None, texts)
+        if not texts.null_count:
+            return texts
+        integers = pc.map_lookup(rows["integers"], name, "first").cast(pa.string())
+        numbers = pc.map_lookup(rows["numbers"], name, "first").dictionary_encode()
+        numbers = pa.array(map(station_name, numbers.dictionary.to_pylist()), pa.string()).take(numbers.indices)
+        return pc.coalesce(texts, integers, numbers, marked(lambda about: about.names.get(name) or None))
+
+    *parts, names = map(part, keys)  # only the last key has fallbacks; the others are put before it, if present
+    if names.null_count:
+        device, topic = map(part, FALLBACKS)
+        path = pc.replace_substring_regex(topic, SPARKPLUG_TYPE, r"\1")  # differs only for a Sparkplug topic
+        names = pc.coalesce(names, pc.if_else(pc.equal(path, topic), None, path), device, topic)
+    for one in reversed(parts):
+        names = pc.coalesce(pc.binary_join_element_wise(one, names, ", "), one, names)
+    if names.null_count:
+        names = pc.coalesce(names, part("edge.publisher"), rows["publisher"])
+    rows = rows.append_column("device", pc.utf8_slice_codeunits(names, 0, NAME_CHARACTERS))
+    return rows.append_column("kind", marked(lambda about: about.kind))
+
+
+def _texts(rows: pa.RecordBatch, name: str) -> pa.Array:
+    """Return each row's value of a text attribute, several times as fast as `pc.map_lookup`."""
+    bounds = rows["strings"].offsets.to_numpy()  # where each row begins in the flat list of all rows' entries
+    names, values = rows["strings"].values[bounds[0] : bounds[-1]].flatten()
+    entries, indexes = np.flatnonzero(pc.equal(names, name)), np.full(len(rows), -1)  # -1: the row lacks the attribute
+    indexes[np.searchsorted(bounds, entries + bounds[0], "right") - 1] = entries
+    return values.take(pa.array(indexes, mask=indexes < 0))
+
+
+def _numbered(texts: pa.Array) -> _Numbers:
+    """Number the distinct texts, and return each row's number."""
+    codes: _Numbers = texts.dictionary_encode(null_encoding="encode").indices.to_numpy().astype(np.int64)
+    return codes
+
+
+def _last_of_each_pair(devices: _Numbers, codes: _Numbers) -> _Numbers:
+    """Return the index of the last occurrence of each distinct pair."""
+    indexes: _Numbers = len(codes) - 1 - np.unique((devices << 32 | codes)[::-1], return_index=True)[1]
+    return indexes

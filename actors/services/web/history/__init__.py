@@ -1,0 +1,17 @@
+"""Each station's past readings, for the page's charts: an SQLite index built from the log of matched publications.
+
+    index      the SQLite file: readings, hourly aggregates, and the read position in the output
+    timelines  the tables of states, positions and groups
+    devices    tracks, changes of states, and readings that crossed a limit
+    follower   fills the index with the readings that visitors may see, and queries it
+    thinning   downsamples a time range to at most 2,000 points
+    sheet      exports a chart as CSV
+    routes     `GET /history`, `GET /history.csv` and `GET /track`
+
+See docs/reference/web.md.
+"""
+
+from actors.services.web.history.follower import History
+from actors.services.web.history.routes import ChartRoutes, history_of
+
+__all__ = ["ChartRoutes", "History", "history_of"]

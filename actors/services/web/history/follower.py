@@ -1,0 +1,371 @@
+"""Fills the SQLite index of past readings from the log of matched publications, and answers queries from it.
+
+The output files have no permissions, so only readings that the visitor may receive are indexed. Each permission has its
+own index file. A narrower permission therefore never shows data indexed under a wider one, and reverting a change
+restores hours that the output has since deleted.
+"""
+
+import asyncio
+import hashlib
+import logging
+import sqlite3
+import time
+import weakref
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+from actors.broker.storage.map_quantities import ALL_FOUND, HISTORY_FOLDER
+from actors.services.web.history.devices import (
+    StationPast,
+    Track,
+    changes_of,
+    crossings_of,
+    is_known,
+    past_of,
+    track_of,
+)
+from actors.services.web.history.index import DAY_MS, HistoryIndex, NewReadings, OutputPosition, prepare, transaction
+from actors.services.web.history.thinning import Chart, chart_of
+from actors.services.web.history.timelines import Report, Timeline
+from actors.services.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in, open_output, tables_of
+from actors.services.web.portal.extraction import Extractor
+from actors.services.web.portal.positions import POSITION, Scope, Source
+from actors.services.web.portal.quantities import Quantities
+from actors.services.web.portal.series import Bounds, Crossing
+from actors.services.web.users import Visitor
+from cluster.config import Config
+from cluster.errors import KittiwakeError
+from cluster.helpers.files import stamp_of
+from cluster.helpers.log_once import warn_once
+from cluster.helpers.turns import in_turns
+from cluster.payloads.reading_time import EDGE_TIME
+from cluster.readings.limits import Limits
+from cluster.readings.reading import ReadingColumns
+from cluster.users.permission import Permission
+from cluster.wire.results import PUBLISHER_PREFIX
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from cluster.output.reader import Log
+
+log = logging.getLogger("kittiwake")
+
+POLL_S = 1.0
+IDLE_AFTER_S, IDLE_POLLS = 10.0, 4
+"""Once the output has had no new rows for IDLE_AFTER_S, it is polled only every IDLE_POLLS times POLL_S."""
+STEP_ROWS = 50_000
+"""Rows read from one exit point's log before moving on to the next one's."""
+RECENT_MAX: Final = 300
+"""Maximum raw readings loaded per station, enough for a day of 5-minute readings. Above it, hourly means are loaded."""
+STATION_CHARACTERS: Final = 256
+VALUE_MAX: Final = 1e300
+"""Readings with larger values are not indexed, because their sums could overflow."""
+EARLIEST_S: Final = -5_364_662_400
+"""Readings before the year 1800 are skipped."""
+HIDES_POSITIONS: Final = (
+    "the map hides some positions from visitors without a login, because their readings have no offered quantity or "
+    "their coordinates are text; set web.positions to `all` to show them, or to `%s` to end this warning"
+)
+
+_COLUMNS: Final = ["publisher", "time_accepted", "time_published", *ATTRIBUTE_COLUMNS]
+DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+_writing: weakref.WeakValueDictionary[Path, asyncio.Lock] = weakref.WeakValueDictionary()
+"""A lock for each index file, because users with the same permission share a file."""
+
+
+class History:
+    """The past readings that a visitor may see."""
+
+    def __init__(self, config: Config, quantities: Quantities, visitor: Visitor, limits: Limits) -> None:
+        self.quantities = quantities
+        self.zone = ZoneInfo(config.web.readings.timezone)
+        self.filling = True
+        """Whether the index of past readings is still catching up with the cluster's output log."""
+        self.filled: Callable[[], None] = lambda: None
+        """Called when the index has caught up after it was filling, or has a new quantity."""
+        self.config = config
+        self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
+        self.extractor = Extractor(self._columns, self.quantities, limits)
+        self.visitor = visitor
+        self._prepared: tuple[Path, list[str]] | None = None
+        self._positions: tuple[object, dict[int, OutputPosition]] = None, {}
+        """The state of the index file when its positions were last read, and those positions."""
+        self._reader = ThreadPoolExecutor(1, "history")
+        self._warning = ""
+        self._added_s = time.monotonic()
+        self._max_age_s = config.output.commit_age_s / 2
+        """How often object storage is asked for new rows. A local output is read at every poll."""
+        self.extra_lag_s = config.output.commit_age_s + self._max_age_s if config.output.is_remote else 0.0
+        """How much later a reading may be indexed because the output is on object storage."""
+
+    @property
+    def position_scope(self) -> Scope:
+        """Which positions the visitor sees.
+
+        Without the setting, an upgrade shows the public nothing new. A new cluster is no exception, because an
+        upgraded container without a volume looks the same.
+        """
+        return self.config.web.positions or ("all" if self.visitor.is_logged_in else "with_quantity")
+
+    def notice_position(self, source: Source) -> bool:
+        """Record that a position has come from this kind of reading, and return whether it moves a marker."""
+        if not source:
+            return True
+        scope = self.position_scope
+        if scope == "all" and source == "alone":
+            self.quantities.add_positions()
+        elif scope == "with_quantity" and self.config.web.positions is None:
+            warn_once(HIDES_POSITIONS % scope)
+        return scope != "with_quantity"
+
+    # Queries -----------------------------------------------------------------------------------------------------
+
+    async def chart(self, station: str, quantity: str, days: int, until_ms: int | None = None) -> Chart:
+        """Return a chart of a station's readings over `days` days; see `chart_of`. Raises sqlite3.Error."""
+        chart = await self._read(lambda index: chart_of(index, station, quantity, days, until_ms, self.zone))
+        return chart or Chart(0, [])
+
+    async def past(self, quantity: str, seconds: int) -> dict[str, StationPast]:
+        """Return what the live map needs of each station's last `seconds`, or nothing if the index is unreadable."""
+        scope = self.position_scope
+        try:
+            return await self._read(lambda index: past_of(index, quantity, seconds * 1000, RECENT_MAX, scope)) or {}
+        except sqlite3.Error as error:
+            self._warn(f"cannot be read: {error}")
+            return {}
+
+    async def changes(self, station: str, quantity: str, days: int, until_ms: int | None = None) -> list[Report]:
+        """Return the changes of a boolean or text state; see `changes_of`. Raises sqlite3.Error."""
+        if quantity not in self.extractor.states:
+            return []
+        return await self._read(lambda index: changes_of(index, station, quantity, days, until_ms)) or []
+
+    async def track(self, station: str, days: int, until_ms: int | None = None) -> Track:
+        """Return a station's positions and states; see `track_of`. Raises sqlite3.Error."""
+        scope, offered = self.position_scope, self.quantities.configured | self.quantities.seen
+
+        def query(index: HistoryIndex) -> Track:
+            is_hidden = scope == "known_devices" and not is_known(index, station, offered)
+            return track_of(
+                index, station, self.extractor.states, days, until_ms, "with_quantity" if is_hidden else scope
+            )
+
+        return await self._read(query) or Track([], {})
+
+    async def crossings(
+        self, quantity: str, stations: Mapping[str, Bounds], until_s: float, most: int
+    ) -> list[Crossing] | None:
+        """Return the times at which readings crossed their station's limit, or None if the visitor has no history.
+
+        Raises sqlite3.Error.
+        """
+        if await self.permission() is None:
+            return None
+        until_ms = round(until_s * 1000)
+        return await self._read(lambda index: crossings_of(index, quantity, stations, until_ms, most)) or []
+
+    async def exists(self) -> bool:
+        """Return whether an index for the visitor's permission has been started."""
+        permission = await self.permission()
+        return permission is not None and self._path(permission).exists()
+
+    async def _read[T](self, query: Callable[[HistoryIndex], T]) -> T | None:
+        permission = await self.permission()
+        if permission is None or not (path := self._path(permission)).exists():
+            return None
+        is_limited = self.visitor.is_logged_in and permission.past != "all"
+        after_ms = round(time.time() * 1000 - permission.past_us / 1000) if is_limited else None
+        return await asyncio.get_running_loop().run_in_executor(self._reader, _run, path, query, after_ms)
+
+    async def permission(self) -> Permission | None:
+        """Return the permission that determines which readings the visitor may see.
+
+        Returns None if the cluster has no output log, or if the user is missing, disabled or may read no past.
+        """
+        permission = None if self.config.output.path is None else await self.visitor.permission()
+        # A role's `past` limits only logged-in users, so that the public map has charts.
+        return None if permission and self.visitor.is_logged_in and not permission.past_us else permission
+
+    def _path(self, permission: Permission) -> Path:
+        names = self._columns
+        terms = [permission.receives, names.station, names.quantity, names.time, names.latitude, names.longitude]
+        terms += ["time_published"] if names.time_published else []
+        digest = hashlib.sha256(msgspec.json.encode(terms)).hexdigest()
+        return self.config.directory / HISTORY_FOLDER / f"{digest[:16]}.sqlite"
+
+    # Filling -----------------------------------------------------------------------------------------------------
+
+    async def follow(self) -> None:
+        """Keep the index up to date until cancelled."""
+        while True:
+            await self.update()
+            await asyncio.sleep(POLL_S * (1 if time.monotonic() - self._added_s < IDLE_AFTER_S else IDLE_POLLS))
+
+    async def update(self) -> None:
+        """Like `catch_up`, but use a recent listing of object storage, and log a failure once instead of raising it."""
+        try:
+            await self.catch_up(self._max_age_s)
+        except (KittiwakeError, OSError, sqlite3.Error) as error:
+            self._warn(f"is not up to date: {error}")
+
+    async def catch_up(self, max_age_s: float = 0.0) -> None:
+        """Index all readings committed to the output log. Raises OutputError, OSError or sqlite3.Error."""
+        known = len(self.quantities.seen) + self.quantities.has_positions
+        while (permission := await self.permission()) is not None:
+            path = self._path(permission)
+            try:
+                async with _writing.setdefault(path, asyncio.Lock()):
+                    output = await asyncio.to_thread(open_output, self.config, max_age_s)
+                    if output is None or not await self._index_next_rows(output, path, permission):
+                        break
+            except sqlite3.DatabaseError as error:
+                if error.sqlite_errorcode & 0xFF not in DAMAGED:  # the low byte is the primary result code
+                    raise
+                self._warn(f"is damaged and is being rebuilt; its file is kept as {path.replace(f'{path}.damaged')}")
+            self.filling = True
+        if self.filling or len(self.quantities.seen) + self.quantities.has_positions > known:
+            self.filling = False
+            self.filled()
+
+    def clear_quantities(self) -> None:
+        """Discard the quantities found under an earlier permission. The next catch-up loads those of the index."""
+        self.quantities.clear()
+        self._positions = None, {}
+
+    def close(self) -> None:
+        self._reader.shutdown(cancel_futures=True)
+
+    async def _index_next_rows(self, output: Log, path: Path, permission: Permission) -> bool:
+        """Index the next rows of each exit point's log, and return whether more remain."""
+        if (wanted := (path, self._indexed_names())) != self._prepared or not path.exists():
+            # Run on the query thread, so that no query sees a file without tables.
+            await asyncio.get_running_loop().run_in_executor(self._reader, prepare, *wanted)
+            self._prepared, self._positions = wanted, (None, {})
+        # Each opening of the index writes SQLite's shared-memory file, so a poll without news leaves it closed.
+        stamp, positions = self._positions
+        if stamp != (stamp := (path, stamp_of(path))) or _unread(output, positions):
+            positions = await asyncio.to_thread(_run, path, HistoryIndex.positions)
+            self._positions = stamp, positions
+            # They may have been indexed before a restart, or for another user with the same permission.
+            for name in await asyncio.to_thread(_run, path, HistoryIndex.quantities) if self.quantities.finds else ():
+                self.quantities.add(name)
+            if await asyncio.to_thread(_run, path, lambda index: index.timelines.stations("position", "alone", 1)):
+                self.notice_position("alone")
+        unread = _unread(output, positions)
+        for slot, offsets in unread.items():
+            self._added_s = time.monotonic()
+            await self._index_rows(output, slot, offsets[:STEP_ROWS], path, permission)
+        return any(len(offsets) > STEP_ROWS for offsets in unread.values())
+
+    def _indexed_names(self) -> list[str]:
+        """Return the quantities, and names for the positions and the limits' groups, so that a change is indexed."""
+        groups = [msgspec.json.encode(self.extractor.groups, order="sorted").decode()] if self.extractor.groups else []
+        # A quantity is found at its first reading, so it needs no second pass.
+        return [*self.quantities.configured, POSITION, *groups, *[ALL_FOUND] * self.quantities.finds]
+
+    @property
+    def _needed(self) -> frozenset[str]:
+        """A row without any of these attributes has nothing to index."""
+        if self.quantities.finds:
+            return frozenset([self._columns.station])
+        return self.quantities.configured | {self._columns.latitude}
+
+    async def _index_rows(self, output: Log, slot: int, offsets: range, path: Path, permission: Permission) -> None:
+        segments = output.segments(slot, offsets.start, offsets.stop)
+        position = OutputPosition(offsets.stop, max((one.time_last_us for one in segments), default=0))
+        found: defaultdict[tuple[str, str], NewReadings] = defaultdict(NewReadings)
+        reports: defaultdict[Timeline, dict[int, object]] = defaultdict(dict)
+        raw_days = self.config.web.history.raw_days
+        async for table in tables_of(output, slot, offsets, _COLUMNS):
+            if _has_attribute(table, self._needed):
+                await self._gather(table, permission, found, reports)
+
+        def save() -> int:
+            with transaction(path, writes=True) as index:
+                left_out = index.add(found, raw_days) + index.timelines.add(reports, raw_days * DAY_MS)
+                index.advance(slot, position)
+            return left_out
+
+        if await asyncio.to_thread(save):
+            self._warn("has as many stations as it can hold; further ones have no charts")
+
+    async def _gather(
+        self,
+        table: pa.Table,
+        permission: Permission,
+        found: defaultdict[tuple[str, str], NewReadings],
+        reports: defaultdict[Timeline, dict[int, object]],
+    ) -> None:
+        """Add the rows that the visitor may see: numbers to `found`, and states, positions and groups to `reports`."""
+        times = microseconds_in(table, "time_accepted"), microseconds_in(table, "time_published")
+        rows = zip(attributes_in(table, with_content=True), table["publisher"].to_pylist(), *times, strict=True)
+        needed = self._needed
+        async for attributes, publisher, accepted_us, published_us in in_turns(rows):
+            if needed.isdisjoint(attributes):
+                continue
+            if publisher.startswith(PUBLISHER_PREFIX):
+                continue  # a condition's result, which repeats or aggregates other readings
+            if not (permission.unrestricted_receive or permission.admits(msgspec.msgpack.encode(attributes))):
+                continue
+            if self._columns.time_published:  # it counts like a gateway's stamp, so an unset clock is ignored
+                attributes.setdefault(EDGE_TIME, published_us / 1e6)
+            extract = self.extractor.extract(attributes, accepted_us / 1e6)
+            if extract is None or len(station := extract.station) > STATION_CHARACTERS:
+                continue
+            if (fix := extract.fix) and fix.time_s >= EARLIEST_S:
+                self.notice_position(extract.source)
+                way = Timeline("position", extract.source, station)
+                reports[way][round(fix.time_s * 1000)] = fix.latitude, fix.longitude
+            for quantity, one in extract.measurements.items():
+                if abs(one.value) > VALUE_MAX or one.time_s < EARLIEST_S:
+                    continue
+                time_ms = round(one.time_s * 1000)
+                if one.state is not None:
+                    reports[Timeline("state", quantity, station)][time_ms] = one.state
+                    continue
+                if quantity in self.extractor.groups:
+                    reports[Timeline("groups", quantity, station)][time_ms] = one.groups
+                new = found[station, quantity]
+                new.values[time_ms] = one.value
+                if one.latitude is not None:
+                    new.place = one.latitude, one.longitude
+
+    def _warn(self, text: str) -> None:
+        if text != self._warning:
+            self._warning = text
+            log.warning("the web page's history %s", text)
+
+
+def _run[T](path: Path, query: Callable[[HistoryIndex], T], after_ms: int | None = None) -> T:
+    with transaction(path, after_ms=after_ms) as index:
+        return query(index)
+
+
+def _unread(output: Log, positions: Mapping[int, OutputPosition]) -> dict[int, range]:
+    """Return the offsets that are not indexed yet, for each exit point that has any."""
+    return {
+        slot: offsets
+        for slot, stored in output.slots().items()
+        if (offsets := range(max(resume_at(output, slot, positions.get(slot)), stored.first), stored.next))
+    }
+
+
+def resume_at(output: Log, slot: int, position: OutputPosition | None) -> int:
+    """Return the offset at which to resume reading an exit point's log, or 0 if it was deleted and recreated."""
+    if position is None or position.next > output.manifest(slot).next:
+        return 0
+    read_last = output.segments(slot, position.next - 1, position.next)
+    return 0 if read_last and all(one.time_first_us > position.accepted_us for one in read_last) else position.next
+
+
+def _has_attribute(table: pa.Table, names: frozenset[str]) -> bool:
+    """Return whether any row may have an attribute with one of these names, without scanning the rows."""
+    chunks = [chunk for kind in ("numbers", "integers", "strings", "flags") for chunk in table[kind].chunks]
+    return any(not names.isdisjoint(chunk.keys.unique().to_pylist()) for chunk in chunks)

@@ -1,0 +1,240 @@
+"""The SQLite file of the stations' past readings. Times are Unix milliseconds, and all calls block.
+
+Adding is idempotent: a reading replaces any with the same station, quantity and time, and its hour is aggregated again.
+The read position in the output is saved in the same transaction. Neither a crash nor a second replay of the same file
+loses or duplicates readings.
+"""
+
+import contextlib
+import sqlite3
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from actors.services.web.history import timelines
+from cluster.errors import newer_format
+from cluster.readings.reading import Reading
+
+FORMAT: Final = 2
+"""The file format version (SQLite's user_version). Earlier formats lack the tables of `timelines`."""
+HOUR_MS: Final = 3_600_000
+DAY_MS: Final = 24 * HOUR_MS
+SERIES_MAX = 200_000
+"""Maximum number of (station, quantity) pairs. Readings of further pairs are skipped."""
+
+_SCHEMA: Final = f"""
+pragma journal_mode = wal;
+begin;
+create table if not exists series (
+    id integer primary key, quantity text, station text, lat real, lon real, unique (quantity, station));
+create table if not exists reading (series int, time int, value real, primary key (series, time)) without rowid;
+create table if not exists hour (
+    series int, time int, n int, low real, sum real, high real, primary key (series, time)) without rowid;
+create table if not exists upto (slot int primary key, next int, accepted_us int);
+create table if not exists quantity (name text primary key);
+{timelines.SCHEMA}
+pragma user_version = {FORMAT};
+commit;
+"""
+
+# If an hour's raw readings have expired, a few late readings must not overwrite its aggregate.
+_SUM_UP_HOUR: Final = f"""
+insert into hour select ?1, ?2, count(*), min(value), total(value), max(value)
+from reading where series = ?1 and time > ?2 - {HOUR_MS} and time <= ?2
+on conflict (series, time) do update set n = excluded.n, low = excluded.low, sum = excluded.sum, high = excluded.high
+where excluded.n >= hour.n
+"""
+
+
+class OutputPosition(NamedTuple):
+    """How far one exit point's log has been indexed."""
+
+    next: int  # the next offset to read
+    accepted_us: int  # the newest time in the segments last read, which reveals a log that was deleted and recreated
+
+
+class Point(NamedTuple):
+    """A single reading, or the mean, minimum and maximum over a period that ends at `time_ms`."""
+
+    time_ms: int
+    value: float
+    low: float
+    high: float
+
+
+@dataclass(slots=True)
+class NewReadings:
+    """Readings of one station and quantity to add to the index. `values` is keyed by time in milliseconds."""
+
+    place: tuple[float | None, float | None] = (None, None)
+    values: dict[int, float] = field(default_factory=dict)
+
+
+def hour_end(time_ms: int) -> int:
+    """Return the end of the hour that contains this time. Exactly 14:00 belongs to the hour ending at 14:00."""
+    return -(-time_ms // HOUR_MS) * HOUR_MS
+
+
+def prepare(path: Path, quantities: Collection[str]) -> None:
+    """Create the index file if it is missing, and record which measured quantities it covers.
+
+    If a quantity is new or the format is older, the read positions are reset, so that the whole log is indexed again.
+    """
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with contextlib.closing(sqlite3.connect(path)) as database, database:
+        if _check_format(database, path) < FORMAT and database.execute("pragma table_info(upto)").fetchall():
+            database.execute("delete from upto")
+        database.executescript(_SCHEMA)
+        if set(quantities) - {name for (name,) in database.execute("select name from quantity")}:
+            database.execute("delete from upto")
+        database.execute("delete from quantity")
+        database.executemany("insert into quantity values (?)", zip(quantities))
+
+
+@contextlib.contextmanager
+def transaction(path: Path, *, writes: bool = False, after_ms: int | None = None) -> Iterator[HistoryIndex]:
+    """Open a prepared index file for one transaction. With `after_ms`, it has no earlier data. Raises sqlite3.Error."""
+    with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", uri=True)) as database, database:
+        database.execute("pragma synchronous = normal")
+        database.execute("begin immediate" if writes else "begin")
+        if _check_format(database, path) < FORMAT:  # not yet upgraded by `prepare`
+            for table in timelines.SCHEMA.split(";")[:2]:  # empty stand-ins for its two tables, without the index
+                database.execute(table.replace("create table", "create temp table"))
+        if after_ms is not None:
+            _hide_before(database, after_ms)
+        yield HistoryIndex(database, after_ms)
+
+
+def _hide_before(database: sqlite3.Connection, after_ms: int) -> None:
+    """Restrict all queries of a connection to later data, by temporary views that shadow the tables."""
+    edge_ms = hour_end(after_ms)  # this hour is only partly visible, so it is aggregated again from its readings
+    database.execute(f"create temp view reading as select * from main.reading where time > {after_ms:d}")
+    database.execute(f"create temp view if not exists report as select * from main.report where time > {after_ms:d}")
+    database.execute(
+        f"create temp view hour as select * from main.hour where time > {edge_ms:d} union all "
+        f"select series, {edge_ms:d}, count(*), min(value), total(value), max(value) from main.reading "
+        f"where time > {after_ms:d} and time <= {edge_ms:d} group by series"
+    )
+
+
+def _check_format(database: sqlite3.Connection, path: Path) -> int:
+    (found,) = database.execute("pragma user_version").fetchone()
+    if found > FORMAT:
+        raise sqlite3.Error(f"{path}: {newer_format(found, FORMAT)}")
+    return int(found)
+
+
+class HistoryIndex:
+    """Queries and updates on an open index. A time range excludes `after_ms` and includes `until_ms`."""
+
+    def __init__(self, database: sqlite3.Connection, after_ms: int | None = None) -> None:
+        self.timelines = timelines.Timelines(database)
+        self._after_ms = after_ms
+        self._execute = database.execute
+        self._execute_many = database.executemany
+
+    def hides(self, time_ms: int) -> bool:
+        """Return whether this time is earlier than the visitor may see."""
+        return self._after_ms is not None and time_ms <= self._after_ms
+
+    def positions(self) -> dict[int, OutputPosition]:
+        return {slot: OutputPosition(*rest) for slot, *rest in self._execute("select * from upto")}
+
+    def quantities(self) -> list[str]:
+        """Return the quantities that have readings, in the order of their first."""
+        return [name for (name,) in self._execute("select quantity from series group by 1 order by min(id)")]
+
+    def advance(self, slot: int, position: OutputPosition) -> None:
+        """Save the read position in one exit point's log, after all readings before it have been added."""
+        self._execute("replace into upto values (?, ?, ?)", (slot, *position))
+
+    def add(self, readings: Mapping[tuple[str, str], NewReadings], raw_days: int) -> int:
+        """Add readings by station and quantity, and return how many were skipped because of SERIES_MAX.
+
+        Raw readings more than `raw_days` older than the added ones in their series are deleted. The wall clock is not
+        used, because a replay of an earlier year would then expire immediately.
+        """
+        left_out = 0
+        for (station, quantity), new in readings.items():
+            series = self.series(station, quantity) or self._new_series(station, quantity)
+            if series is None:
+                left_out += len(new.values)
+                continue
+            if None not in new.place:
+                self._execute("update series set lat = ?, lon = ? where id = ?", (*new.place, series))
+            self._execute_many("replace into reading values (?, ?, ?)", [(series, *one) for one in new.values.items()])
+            hours = sorted(set(map(hour_end, new.values)))
+            self._execute_many(_SUM_UP_HOUR, [(series, hour) for hour in hours])
+            self._execute(
+                "delete from reading where series = ? and time <= ?", (series, float(hours[-1] - raw_days * DAY_MS))
+            )
+        return left_out
+
+    def _new_series(self, station: str, quantity: str) -> int | None:
+        if (self._integer("select max(id) from series") or 0) >= SERIES_MAX:
+            return None
+        return self._execute("insert into series (station, quantity) values (?, ?)", (station, quantity)).lastrowid
+
+    def series(self, station: str, quantity: str) -> int | None:
+        return self._integer("select id from series where station = ? and quantity = ?", station, quantity)
+
+    def newest_ms(self, series: int) -> int:
+        return self._integer("select max(time) from reading where series = ?", series) or 0
+
+    def last_times(self, station: str, quantity: str, count: int) -> list[int]:
+        statement = "select time from reading where series = ? order by time desc limit ?"
+        return [time_ms for (time_ms,) in self._execute(statement, (self.series(station, quantity), count))]
+
+    def value_at(self, series: int, time_ms: int) -> float | None:
+        """Return the value of the last reading up to a time."""
+        statement = "select value from reading where series = ? and time <= ? order by time desc limit 1"
+        row = self._execute(statement, (series, time_ms)).fetchone()
+        return None if row is None else float(row[0])
+
+    def has_all_readings(self, series: int, after_ms: int, until_ms: int, most: int) -> bool:
+        """Return whether all raw readings of a time range are still stored, and are no more than `most`."""
+        span = (series, after_ms // HOUR_MS * HOUR_MS, hour_end(until_ms))
+        within = "where series = ? and time > ? and time <= ?"
+        count = self._integer(f"select sum(n) from hour {within}", *span) or 0
+        return count <= most and count == self._integer(f"select count(*) from reading {within}", *span)
+
+    def readings(self, series: int, after_ms: int, until_ms: int) -> list[Point]:
+        """Return the raw readings in a time range, oldest first."""
+        return self._points("time, value, value, value from reading", series, after_ms, until_ms)
+
+    def hours(self, series: int, after_ms: int, until_ms: int) -> list[Point]:
+        """Return the hourly aggregates that end within a time range, oldest first."""
+        return self._points("time, sum / n, low, high from hour", series, after_ms, until_ms)
+
+    def period(self, series: int, after_ms: int, until_ms: int) -> Point | None:
+        """Return the extremes and the mean of the hourly means of the hours that end in a range, if it has any."""
+        statement = "select avg(sum / n), min(low), max(high) from hour where series = ? and time > ? and time <= ?"
+        mean, low, high = self._execute(statement, (series, after_ms, until_ms)).fetchone()
+        return None if mean is None else Point(until_ms, mean, low, high)
+
+    def recent(self, quantity: str, span_ms: int, most: int) -> list[Reading]:
+        """Return each station's readings in the `span_ms` before its newest one, oldest first.
+
+        For a station with more than `most` such readings, return the means of its completed hours and its newest
+        reading.
+        """
+        found = []
+        stations = self._execute("select id, station, lat, lon from series where quantity = ?", (quantity,))
+        for series, station, latitude, longitude in stations.fetchall():
+            newest = self.newest_ms(series)
+            after = newest - span_ms
+            if self.has_all_readings(series, after, newest, most):
+                points = self.readings(series, after, newest)
+            else:
+                points = self.hours(series, after, newest - 1) + self.readings(series, newest - 1, newest)
+            found += [Reading(station, quantity, one.value, one.time_ms / 1000, latitude, longitude) for one in points]
+        return found
+
+    def _points(self, source: str, *span: int) -> list[Point]:
+        statement = f"select {source} where series = ? and time > ? and time <= ? order by time"
+        return list(map(Point._make, self._execute(statement, span)))
+
+    def _integer(self, statement: str, *parameters: object) -> int | None:
+        row = self._execute(statement, parameters).fetchone()
+        return None if row is None or row[0] is None else int(row[0])

@@ -1,0 +1,73 @@
+"""Extracts what the map shows from a publication. The live map and the history both use it, so that they agree."""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from actors.services.web.portal.positions import Source, TrackerClocks, fix_time_s, position_in
+from actors.services.web.portal.quantities import POLLUTANTS, Quantities
+from actors.services.web.portal.series import Measurement
+from cluster.language.geo import is_position
+from cluster.language.normal import Value
+from cluster.payloads.device_messages import READING, message_kind
+from cluster.readings.limits import Limits, label_of
+from cluster.readings.reading import ReadingColumns, readings_of, station_name
+
+STATE_CHARACTERS = 64
+"""A longer text state is shortened, and ends with an ellipsis."""
+
+
+class Extract(NamedTuple):
+    """What the map may show of one publication."""
+
+    station: str
+    measurements: dict[str, Measurement]  # by offered quantity
+    fix: Measurement | None
+    source: Source
+
+
+class Extractor:
+    def __init__(self, columns: ReadingColumns, quantities: Quantities, limits: Limits) -> None:
+        self._columns = columns
+        self._quantities = quantities
+        self._clocks = TrackerClocks(columns)
+        names = (columns.station, columns.quantity, columns.time, columns.latitude, columns.longitude)
+        self.states = quantities.configured.difference(names, (limit.quantity for limit in limits.limits))
+        """The quantities that may be booleans or text. A quantity with a limit is always a number."""
+        self.groups: dict[str, dict[str, dict[str, frozenset[str]]]] = {}
+        """The attribute values that each limit with `where` asks for, by quantity and limit name."""
+        for limit in limits.limits:
+            if limit.where:
+                self.groups.setdefault(limit.quantity, {})[limit.name] = limit.group
+
+    def extract(self, attributes: Mapping[str, Value], accepted_s: float) -> Extract | None:
+        """Return a publication's offered quantities and its position, or None if it is no reading of a station."""
+        columns = self._columns
+        if (station := station_name(attributes.get(columns.station))) is None or message_kind(attributes) != READING:
+            return None
+        time_s, place = self._clocks.time_s(station, attributes, accepted_s), position_in(attributes, columns)
+        fix = place and Measurement.of_fix(fix_time_s(time_s, accepted_s), *place)
+        is_numeric = is_position(attributes.get(columns.latitude), attributes.get(columns.longitude))
+        latitude, longitude = place if place and is_numeric else (None, None)
+        measurements = {}
+        states = {name: value for name in self.states if isinstance(value := attributes.get(name), bool | str)}
+        # With a number in their place, states are selected by the rules for readings.
+        numbers = {**attributes, **dict.fromkeys(states, 0)} if states else attributes
+        for _, quantity, value, *_ in readings_of(numbers, columns, accepted_s):
+            if self._quantities.finds and quantity not in self._quantities.seen:
+                self._quantities.notice(quantity, attributes)
+            if quantity in self._quantities:
+                state = states.get(quantity)
+                if isinstance(state, str) and len(state) > STATE_CHARACTERS:
+                    state = f"{state[: STATE_CHARACTERS - 1]}…"
+                groups = self._groups_of(quantity, attributes) if quantity in self.groups else ()
+                measurements[quantity] = Measurement(time_s, value, latitude, longitude, state, groups)
+        if not measurements and POLLUTANTS.isdisjoint(attributes):
+            return Extract(station, measurements, fix, "alone")
+        return Extract(station, measurements, fix, "" if measurements and is_numeric else "other")
+
+    def _groups_of(self, quantity: str, attributes: Mapping[str, Value]) -> tuple[str, ...]:
+        return tuple(
+            limit
+            for limit, group in self.groups[quantity].items()
+            if all(label_of(attributes.get(name)) in values for name, values in group.items())
+        )
