@@ -20,7 +20,7 @@ class CommandEntry(NamedTuple):
 
     name: str
     module: str
-    """The module in `actors.commands` that defines the command.
+    """The module in `actors.tools.commands` that defines the command.
 
     The command's function has the command's name, with `_` appended if that is a Python keyword.
     """
@@ -118,7 +118,7 @@ class Commands(click.Group):
         del ctx
         if cmd_name not in ENTRIES:
             return None
-        module = import_own(f"actors.commands.{ENTRIES[cmd_name].module}")
+        module = import_own(f"actors.tools.commands.{ENTRIES[cmd_name].module}")
         command = getattr(module, f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name.replace("-", "_"))
         assert isinstance(command, click.Command), cmd_name
         return command
@@ -156,7 +156,7 @@ class Commands(click.Group):
         return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
-        from actors.commands.failures import friendly
+        from actors.tools.commands.failures import friendly
 
         with friendly(ctx):
             return super().invoke(ctx)

@@ -136,7 +136,7 @@ class CoordinatorActor:
     async def prepare(self) -> None:
         """Load everything that `start` needs in a detached cluster."""
         check_release(self._release)
-        services = await asyncio.to_thread(import_own, "actors.lifecycle.cluster_services")
+        services = await asyncio.to_thread(import_own, "actors.tools.lifecycle.cluster_services")
         await asyncio.to_thread(services.preload, self._settings)
         await self._prepare()
 

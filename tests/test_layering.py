@@ -47,6 +47,13 @@ UPWARD_IMPORTS = {
 }
 """The exceptions to the order in `cluster/connection_point/__init__.py`: a module, what it imports, and why."""
 
+ACTORS_FOLDERS = ("actors.broker", "actors.services", "actors.tools")
+ACTORS_UPWARD_IMPORTS = {
+    ("broker.supervision.active_coordinator", "tools.lifecycle.cluster_services"): "a detached cluster has services",
+    ("broker.startup.replacement", "slice_actor"): "it starts the actors of the replacing cluster",
+}
+"""The exceptions to the order in `actors/__init__.py`: a module, what it imports, and why."""
+
 EDGES = (
     "cluster.helpers.files",
     "cluster.helpers.resources",
@@ -256,9 +263,10 @@ def upward_imports(package: str, order: list[str]) -> set[tuple[str, str]]:
     }
 
 
-def test_actors_import_in_the_order_that_their_package_lists() -> None:
-    order = re.findall(r"^    (\w+)(?:\.py|/)  ", MODULES["actors"].read_text(encoding="utf-8"), re.MULTILINE)
-    assert upward_imports("actors", order) == {("supervision.active_coordinator", "lifecycle.cluster_services")}
+@pytest.mark.parametrize("package", ["actors", *ACTORS_FOLDERS])
+def test_actors_import_in_the_order_that_their_package_lists(package: str) -> None:
+    order = re.findall(r"^    (\w+)(?:\.py|/)  ", MODULES[package].read_text(encoding="utf-8"), re.MULTILINE)
+    assert upward_imports(package, order) == (ACTORS_UPWARD_IMPORTS.keys() if package == "actors" else set())
 
 
 def test_the_connection_point_imports_in_the_order_that_its_package_lists() -> None:
@@ -437,8 +445,8 @@ def test_packages_have_no_cycles() -> None:
 
     def unit(name: str) -> str:
         parts = name.split(".")
-        folder = ".".join(parts[:2])
-        return folder if (ROOT / Path(*parts[:2])).is_dir() else name
+        folder = parts[: 3 if name.startswith(ACTORS_FOLDERS) else 2]
+        return ".".join(folder) if (ROOT / Path(*folder)).is_dir() else name
 
     edges: dict[str, set[str]] = {}
     for name in MODULES:

@@ -8,7 +8,7 @@ from cluster.config import TlsFiles
 
 def certificates(directory: str) -> tuple[TlsFiles, str]:
     """Create a certificate for localhost. Return the server's TLS settings and the path of the CA certificate."""
-    from actors.commands.certificates import (
+    from actors.tools.commands.certificates import (
         new_certificates,  # imported late to save load generators half a second
     )
 

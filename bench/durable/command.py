@@ -38,7 +38,7 @@ OTHER_MACHINE = "127.0.0.2"
 
 
 def lane_files(directory: Path) -> LaneTls:
-    from actors.commands.certificates import new_certificates
+    from actors.tools.commands.certificates import new_certificates
 
     made = new_certificates(["kittiwake-lanes"], mutual=True)
     paths = [directory / name for name in ("lanes-ca.pem", "lanes.pem", "lanes.key")]

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from actors.broker.storage.recording import Recorder
-from actors.commands.policy_replay import replay as command
+from actors.tools.commands.policy_replay import replay as command
 from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_file import load_policy

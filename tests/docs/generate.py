@@ -19,7 +19,7 @@ import msgspec
 
 from actors.broker.edge.settings import EdgeSettings
 from actors.cli import main
-from actors.commands.settings import sections
+from actors.tools.commands.settings import sections
 from autoscaler.policy import ConnectionCount, LayerPolicies, LayerPolicy, MatcherPolicy, ScalingPolicy, SplitMerge
 from bench import headlines
 from cluster import sdk

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 import actors.broker.clients.admin_client
 from actors.cli import main
-from actors.commands import condition, scale
+from actors.tools.commands import condition, scale
 from cluster.admin import Admin
 from cluster.config import Config, config_from
 from cluster.mqtt.packets import PublishPacket

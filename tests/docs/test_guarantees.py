@@ -121,7 +121,7 @@ SHOWN_BY = {
     "Stored data is damaged, or replaced by an older copy": [
         ("integration/actors/broker/edge/test_damage_table", "nothing_is_lost_or_the_status_names_the_file"),
         (
-            "integration/actors/backup/test_backup",
+            "integration/actors/tools/backup/test_backup",
             "a_subscriber_that_outlives_the_original_misses_nothing_from_the_restored_cluster",
         ),
     ],

@@ -12,7 +12,7 @@ import yaml
 from click.testing import CliRunner
 
 from actors.cli import main
-from actors.commands.edge import RunsByDefault
+from actors.tools.commands.edge import RunsByDefault
 from cluster.config import config_from
 from cluster.errors import RejectedError
 from cluster.testing import LocalCluster

@@ -6,7 +6,7 @@ from functools import cache
 
 import pytest
 
-from actors.commands.settings import sections
+from actors.tools.commands.settings import sections
 from docs.site.hooks import anchor
 from tests.docs.generate import TOPICS
 from tests.docs.links_support import PAGES

@@ -6,7 +6,7 @@ import re
 from tests.support.manual import ROOT, page
 
 UNLISTED = {
-    "actors/commands": "its modules are named after the subcommands",
+    "actors/tools/commands": "its modules are named after the subcommands",
     "cluster/sdk": "its docstring is the users' `help(kittiwake)`",
 }
 ROW = re.compile(r"^ *([\w./]+(?:, [\w./]+)*)(?:  |$)", re.MULTILINE)

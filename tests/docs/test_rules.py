@@ -79,8 +79,8 @@ async def by_commands(cluster, client, commands, told, monkeypatch, capsys):
         await until(lambda: values.items() <= client.context.items())
 
     monkeypatch.setattr("cluster.client.connect", lambda *_, **__: client)
-    monkeypatch.setattr("actors.commands.subscribe.run", lambda command: run(command(None)))
-    monkeypatch.setattr("actors.commands.condition.ask", lambda _, question: run(question(cluster.admin)))
+    monkeypatch.setattr("actors.tools.commands.subscribe.run", lambda command: run(command(None)))
+    monkeypatch.setattr("actors.tools.commands.condition.ask", lambda _, question: run(question(cluster.admin)))
     for command in commands[:-1]:
         await asyncio.to_thread(main, command, standalone_mode=False)
     reading, writing = os.pipe()

@@ -6,7 +6,7 @@ import re
 
 from click.testing import CliRunner
 
-from actors.commands.capacity_plan import plan
+from actors.tools.commands.capacity_plan import plan
 from tests.support import manual
 
 

@@ -10,7 +10,7 @@ import yaml
 
 from actors.broker.storage.recording import Recording
 from actors.launch import Broker, launch
-from actors.lifecycle.reloading import describe_file, difference_lines, reload_file, reloading
+from actors.tools.lifecycle.reloading import describe_file, difference_lines, reload_file, reloading
 from autoscaler.policy_file import load_policy
 from cluster import connect
 from cluster.config import ClientPort, Config, Metrics, ProcessSettings, load_config

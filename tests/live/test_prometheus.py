@@ -14,9 +14,9 @@ import pytest
 import yaml
 
 from actors.broker.monitoring.discovery import FILE_NAME
-from actors.commands.top import snapshot
-from actors.commands.top_view import screen
 from actors.launch import Broker, launch
+from actors.tools.commands.top import snapshot
+from actors.tools.commands.top_view import screen
 from bench.common.process import free_ports
 from cluster.config import ClientPort, Config, Metrics, OutputSettings, ProcessSettings, Transitions
 from cluster.metrics.catalogue import GROUPS, OUTPUT, PIPELINE, SINKS

@@ -7,8 +7,8 @@ import pytest
 import yaml
 from msgspec.structs import replace
 
-from actors.commands import user_change
-from actors.commands.user_check import verdicts
+from actors.tools.commands import user_change
+from actors.tools.commands.user_check import verdicts
 from cluster import connect
 from cluster.errors import RejectedError
 from cluster.ngsi.changes import Update

@@ -7,7 +7,7 @@ import pyarrow.parquet as pq
 import pytest
 from click.testing import CliRunner
 
-from actors.commands.config import check
+from actors.tools.commands.config import check
 from cluster.config.pipeline import TableSettings
 from cluster.errors import SparkError
 from cluster.output.disk import open_disk

@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from deltalake import DeltaTable, write_deltalake
 from msgspec.structs import replace
 
-from actors.commands import pipeline as commands
+from actors.tools.commands import pipeline as commands
 from cluster.config import load_config
 from cluster.config.pipeline import TableSettings
 from cluster.health.pipeline_status import PipelineReport, TableStatus

@@ -2,7 +2,7 @@
 
 from click.testing import CliRunner
 
-from actors.commands.tls import tls
+from actors.tools.commands.tls import tls
 from cluster.config import LaneTls
 
 OTHER_MACHINE = "127.0.0.2"

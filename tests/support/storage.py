@@ -7,7 +7,7 @@ from actors.broker.storage.dead_letter_files import DeadLetters, dead_letters_pa
 from actors.broker.storage.postgres import Postgres
 from actors.broker.storage.session_store import SessionStore, sessions_path
 from actors.broker.storage.users_file import write_users
-from actors.commands.top import snapshot
+from actors.tools.commands.top import snapshot
 from cluster.config import Config, StoreSettings
 from cluster.coordinator.stored_state import Operation, StoredState, encode_operation
 from cluster.messages import CONNECTION_POINT, Install, Member, Peer

@@ -46,7 +46,7 @@ def test_an_older_acknowledgement_survives_an_edit_but_covers_no_silence_or_esca
 @pytest.mark.slow
 async def test_the_commands_name_a_key_alike_and_with_its_type(tmp_path, monkeypatch):
     for name in ("arm", "disarm"):  # the command runs in a thread
-        monkeypatch.setattr(f"actors.commands.running.SignalHandlers.{name}", lambda _: None)
+        monkeypatch.setattr(f"actors.tools.commands.running.SignalHandlers.{name}", lambda _: None)
 
     async def alarm(words):
         words = ["alarm", *words.split(), "--config", str(fleet.broker.config.directory)]

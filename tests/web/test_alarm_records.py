@@ -248,7 +248,7 @@ async def test_critical_alarms_come_first_and_a_past_alarm_keeps_its_severity(tm
 @pytest.mark.slow
 async def test_the_command_lists_acknowledges_and_mutes(tmp_path, monkeypatch):
     for name in ("arm", "disarm"):  # the command runs in a thread
-        monkeypatch.setattr(f"actors.commands.running.SignalHandlers.{name}", lambda _: None)
+        monkeypatch.setattr(f"actors.tools.commands.running.SignalHandlers.{name}", lambda _: None)
 
     async def alarm(*words, code=0):
         words = ["alarm", *words, "--config", str(fleet.broker.config.directory)]

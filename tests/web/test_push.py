@@ -18,7 +18,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from playwright.async_api import async_playwright, expect
 from yarl import URL
 
-from actors.commands import sink as sink_commands
 from actors.services.sinks.consumer import UndeliverableError
 from actors.services.web import zones
 from actors.services.web.child import web_child
@@ -26,6 +25,7 @@ from actors.services.web.console.alarms.records import RecordStore
 from actors.services.web.listening import check_files
 from actors.services.web.push import listing, outbox, protocol, runner, services
 from actors.services.web.site import Site
+from actors.tools.commands import sink as sink_commands
 from cluster import connect
 from cluster.config import Config
 from cluster.config.web import WebPush, WebSettings

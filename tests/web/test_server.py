@@ -14,12 +14,12 @@ from aiohttp.test_utils import make_mocked_request
 
 from actors.broker.clients import service_login
 from actors.broker.storage.users_file import write_users
-from actors.commands.certificates import new_certificates
 from actors.services.web import feed, files
 from actors.services.web.guard import visitor_address
 from actors.services.web.listening import check_page
 from actors.services.web.portal import viewers
 from actors.services.web.site import Site
+from actors.tools.commands.certificates import new_certificates
 from cluster.config import WebSettings, config_from, load_config
 from cluster.errors import KittiwakeError
 from cluster.testing import LocalCluster

@@ -5,7 +5,7 @@ The database that a start opens first decides whether a copy is due. Once that f
 continues an interrupted migration leaves the copy alone. The files are copied byte for byte, because opening them would
 change a damaged one.
 
-`postgres_upgrade.py` does the same for a store, and `actors/backup/rollback.py` puts either copy back.
+`postgres_upgrade.py` does the same for a store, and `actors/tools/backup/rollback.py` puts either copy back.
 """
 
 import contextlib

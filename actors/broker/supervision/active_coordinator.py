@@ -39,7 +39,7 @@ from cluster.messages import Peer
 if TYPE_CHECKING:
     from actors.broker.supervision.autoscaling import Autoscaling
     from actors.broker.supervision.growing import Growth
-    from actors.lifecycle.cluster_services import ClusterServices
+    from actors.tools.lifecycle.cluster_services import ClusterServices
 
 CALM_S = 10.0
 """The longest that a new coordinator delays its standby to leave the CPU to a recovery."""
@@ -52,7 +52,9 @@ METRICS_PORT_S = 0.2
 
 
 def _service_files(config: Config) -> Iterator[NeededFiles]:
-    from actors.lifecycle.cluster_services import service_files  # on the watch's thread, so that no takeover waits
+    from actors.tools.lifecycle.cluster_services import (
+        service_files,  # on the watch's thread, so that no takeover waits
+    )
 
     return service_files.needed(config)
 
@@ -191,7 +193,7 @@ class ActiveCoordinator:
             self._spares.begin()
         self._tasks.start(self._succession.keep_standby(self._standby_actors()))
         if settings.store.url is not None:
-            from actors.lifecycle.cluster_services import ClusterServices
+            from actors.tools.lifecycle.cluster_services import ClusterServices
 
             environment = self._machine.environment
             self._services = ClusterServices(

@@ -5,9 +5,9 @@ import shutil
 
 import pytest
 
-from actors.backup.making import make_backup
-from actors.backup.restoring import restore_backup
 from actors.broker.edge.broker import single_process_broker
+from actors.tools.backup.making import make_backup
+from actors.tools.backup.restoring import restore_backup
 from cluster import connect
 from cluster.config import load_config
 from tests.support.brokers.edge import edge_broker

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from actors.commands import running, subscribe
+from actors.tools.commands import running, subscribe
 from cluster.client import connect
 from tests.support.brokers.edge import edge_broker
 from tests.support.clients.cli import kittiwake

@@ -18,9 +18,9 @@ from actors.broker.storage.database import StoreError
 from actors.broker.storage.shared_store import cached_document, open_store, read_document
 from actors.broker.storage.stored_users import change_users, import_users, local_users_warning, users_reader
 from actors.broker.storage.users_file import write_users
-from actors.commands.user_change import admin_for
 from actors.services.web.console.key import new_key, read_key
 from actors.services.web.users import KnownUsers
+from actors.tools.commands.user_change import admin_for
 from bench.common.servers import unused_port
 from cluster.config import Config, StoreSettings
 from tests.integration.commands.user_store_support import Machine

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from actors.broker.startup.starting import listed_as_starting, starting
 from actors.cli import main
-from actors.commands.choosing import chosen_url
+from actors.tools.commands.choosing import chosen_url
 from cluster import connect
 from cluster.errors import KittiwakeError
 from cluster.uplink.status import _shortened
@@ -135,7 +135,7 @@ def test_an_edge_warns_at_its_start_and_its_file_is_named_after_a_kill(tmp_path)
 
 
 def test_a_client_command_finds_a_cluster_that_is_still_starting(monkeypatch):
-    from actors.commands.failures import _unreachable_hint
+    from actors.tools.commands.failures import _unreachable_hint
 
     with listed_as_starting("city", "kittiwake://127.0.0.1:1"):
         assert chosen_url() == "kittiwake://127.0.0.1:1"

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from actors.lifecycle import reloading
+from actors.tools.lifecycle import reloading
 from cluster import connect
 from tests.support.brokers.edge import edge_broker, edge_config
 from tests.support.conversation import conversation

@@ -7,7 +7,7 @@ from subprocess import PIPE
 
 import pytest
 
-from actors.commands.status import rules_line
+from actors.tools.commands.status import rules_line
 from cluster.client import connect
 from cluster.messages import Log
 from cluster.testing import LocalCluster

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
-from actors.commands import sources as command
+from actors.tools.commands import sources as command
 from bench.common.servers import unused_port
 from cluster.client import connect, connect_sync, discovery, selecting
 from cluster.connection_point.channel import PeerChannel

@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
-from actors.commands import link as command
 from actors.services.links.running import running_link
+from actors.tools.commands import link as command
 from cluster import connect
 from cluster.health import verdict as health
 from tests.support.brokers.edge import edge_broker

@@ -9,8 +9,8 @@ import pytest
 
 from actors.broker.storage.recording import Recorder
 from actors.broker.storage.session_store import delete_sessions
-from actors.demo import proof
 from actors.services.web.console.devices import screen
+from actors.tools.demo import proof
 from cluster.config import Config, config_from
 from cluster.errors import KittiwakeError
 from cluster.helpers.files import replace_file

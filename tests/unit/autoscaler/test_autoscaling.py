@@ -11,8 +11,8 @@ import pytest
 from click.testing import CliRunner
 
 import actors.broker.supervision.autoscaling
-import actors.commands.autoscaler
-import actors.commands.scale
+import actors.tools.commands.autoscaler
+import actors.tools.commands.scale
 from actors.broker.storage.recording import Recording
 from actors.broker.storage.store import AutoscalerFile, CoordinatorStore, store_path
 from actors.broker.supervision.autoscaling import Autoscaling, read_memory
@@ -348,7 +348,7 @@ def asked(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> Desk:
     def answer(config_path: str | None, work: Callable[[Admin], Any]) -> Any:
         return asyncio.run(work(Admin(ask)))
 
-    monkeypatch.setattr(actors.commands.autoscaler, "ask", answer)
+    monkeypatch.setattr(actors.tools.commands.autoscaler, "ask", answer)
     return desk
 
 

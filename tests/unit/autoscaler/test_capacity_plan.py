@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from actors.broker.storage.recording import Recorder
-from actors.commands.capacity_plan import lines, plan
+from actors.tools.commands.capacity_plan import lines, plan
 from autoscaler.inputs.signals import LAYERS
 from autoscaler.model.capacity import CapacityModel
 from autoscaler.model.costs import Load

@@ -9,9 +9,9 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from actors.broker.storage.recording import Recorder, Recording
-from actors.commands.capacity_plan import plan
-from actors.commands.top_view import TopView, screen
 from actors.services.web.console.overview import cluster_screen, sample_of, size_screen
+from actors.tools.commands.capacity_plan import plan
+from actors.tools.commands.top_view import TopView, screen
 from autoscaler.controller import Controller
 from autoscaler.decision_metrics import DecisionMetrics
 from autoscaler.explain import document, text_of

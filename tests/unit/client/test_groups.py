@@ -8,7 +8,7 @@ import pytest
 import uvloop
 
 from actors.broker.clients.dead_letters import letters_of
-from actors.commands.status import group_lines
+from actors.tools.commands.status import group_lines
 from cluster.config import Config, Durable, Flow, config_from
 from cluster.errors import ConfigError, FilterError, PolicyError, RefusedError
 from cluster.language import F

@@ -3,7 +3,7 @@
 import click
 
 from actors.cli import main
-from actors.commands.changing import CHANGING
+from actors.tools.commands.changing import CHANGING
 
 OTHERS = """
     up, edge run, demo, backup, restore, status, top, web, transitions, check, why, trace, busiest, completion,

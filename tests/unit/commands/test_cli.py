@@ -25,12 +25,12 @@ from actors.broker.clients.publishing import paced
 from actors.broker.monitoring.status_text import changes, lost_members
 from actors.broker.process.extras import EXTRA_OF, missing_extra
 from actors.cli import ALSO_CALLED, GROUPS, main
-from actors.commands import publish, subscribe
-from actors.commands.completion import SHELLS
-from actors.commands.failures import Interrupted, friendly, show_filter_error
-from actors.commands.operations import describe_history
-from actors.commands.running import run
-from actors.commands.status import describe
+from actors.tools.commands import publish, subscribe
+from actors.tools.commands.completion import SHELLS
+from actors.tools.commands.failures import Interrupted, friendly, show_filter_error
+from actors.tools.commands.operations import describe_history
+from actors.tools.commands.running import run
+from actors.tools.commands.status import describe
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
 from cluster.helpers.quantities import duration_text, size_text
 from cluster.readings.times import Times
@@ -55,7 +55,7 @@ __all__ = ["broker"]
 
 def test_importing_it_imports_no_part_of_the_broker() -> None:
     code = (
-        "import sys, actors.cli, actors.commands.running, cluster.client, cluster.config\n"
+        "import sys, actors.cli, actors.tools.commands.running, cluster.client, cluster.config\n"
         "heavy = {'ray', 'numpy', 'numba', 'yaml', 'sortedcontainers', 'uvloop'} & set(sys.modules)\n"
         "assert not heavy, heavy"
     )
@@ -146,7 +146,7 @@ def test_every_command_is_in_one_group_with_its_own_words() -> None:
     found = {
         command.name
         for module in modules
-        for command in vars(import_module(f"actors.commands.{module}")).values()
+        for command in vars(import_module(f"actors.tools.commands.{module}")).values()
         if isinstance(command, click.Command)
     }
     listed = [entry for entries in GROUPS.values() for entry in entries]

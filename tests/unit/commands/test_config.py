@@ -10,7 +10,7 @@ import yaml
 from click.testing import CliRunner
 
 from actors.cli import main
-from actors.commands import config
+from actors.tools.commands import config
 from cluster.config import Config, config_from
 
 ROOT = Path(__file__).parents[3]

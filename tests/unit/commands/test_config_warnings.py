@@ -5,8 +5,8 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
-from actors.commands.config_warnings import _of_quotas
-from actors.commands.status import mqtt_line
+from actors.tools.commands.config_warnings import _of_quotas
+from actors.tools.commands.status import mqtt_line
 from cluster.config import Config, config_from, load_config
 from cluster.errors import ConfigError
 

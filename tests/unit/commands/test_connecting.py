@@ -12,9 +12,9 @@ import pytest
 
 import cluster.client
 from actors.broker.startup import progress
-from actors.commands import connecting
-from actors.commands.connecting import connected
-from actors.commands.options import ClientOptions
+from actors.tools.commands import connecting
+from actors.tools.commands.connecting import connected
+from actors.tools.commands.options import ClientOptions
 from cluster.client import connect
 from cluster.client.address import trouble_of
 from cluster.errors import ConnectionLostError

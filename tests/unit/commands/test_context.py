@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
-from actors.commands.context import follow_context
-from actors.commands.why import describe
+from actors.tools.commands.context import follow_context
+from actors.tools.commands.why import describe
 from cluster.testing import LocalCluster
 from tests.support.conversation import conversation
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from actors.demo.oracle import Oracle, Source, Task, expected_bits
-from actors.demo.proof import CITY, MADRID, DemoSubscriber, Pace, _first, play, without_login
-from actors.demo.tally import DeliveryTally
+from actors.tools.demo.oracle import Oracle, Source, Task, expected_bits
+from actors.tools.demo.proof import CITY, MADRID, DemoSubscriber, Pace, _first, play, without_login
+from actors.tools.demo.tally import DeliveryTally
 from cluster.config import ClientPort, Config, TlsFiles
 from cluster.errors import KittiwakeError
 from cluster.language import parse

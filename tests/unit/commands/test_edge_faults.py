@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from actors.commands import edge
+from actors.tools.commands import edge
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import Fault, slowing_finding

@@ -2,7 +2,7 @@
 
 import os
 
-from actors.commands.output_pace import LEAST_BYTES, PAGE_BYTES, OutputPace
+from actors.tools.commands.output_pace import LEAST_BYTES, PAGE_BYTES, OutputPace
 from tests.support.conversation import conversation
 
 

@@ -92,7 +92,7 @@ def test_standard_input(broker: FakeBroker, text: str) -> None:
 
 
 def test_the_made_up_city_ends_with_this_hour(broker: FakeBroker, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("actors.commands.replay.time.time", lambda: 1_772_326_800 + 100.0)
+    monkeypatch.setattr("actors.tools.commands.replay.time.time", lambda: 1_772_326_800 + 100.0)
     result = replay("demo", "--limit", "300", "--speed", FAST)
     assert result.exit_code == 0
     assert "a made-up city, its last year in " in result.stderr

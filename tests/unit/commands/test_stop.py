@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 import actors.broker.clients.admin_client
-import actors.commands.stop
+import actors.tools.commands.stop
 from actors.broker.startup.run_files import RunFile, read_run_file, run_path, started_at, write_run_file
 from actors.broker.startup.services import Service, service_of, stay_ended
 from actors.cli import main
@@ -132,14 +132,14 @@ def test_one_that_did_not_put_its_things_away_is_a_failure(start: Start) -> None
 
 def test_a_signal_ends_the_waiting_alone(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     _, process = start("lab", DEAF)
-    looked = actors.commands.stop.is_process
+    looked = actors.tools.commands.stop.is_process
 
     def look(run: RunFile) -> bool:
         signal.raise_signal(signal.SIGINT)
         return looked(run)
 
-    monkeypatch.setattr(actors.commands.stop, "is_process", look)
-    monkeypatch.setattr(actors.commands.stop, "_signal", lambda one: None)
+    monkeypatch.setattr(actors.tools.commands.stop, "is_process", look)
+    monkeypatch.setattr(actors.tools.commands.stop, "_signal", lambda one: None)
     result = stop()
     assert (result.exit_code, result.stderr) == (130, "kittiwake: cluster 'lab' is still stopping\n")
     assert process.poll() is None
@@ -151,8 +151,8 @@ def test_a_service_that_would_be_started_again_is_stopped_for_good(
 ) -> None:
     start("lab")
     asked = []
-    monkeypatch.setattr(actors.commands.stop, "service_of", lambda pid: Service("lab.service", True, True))
-    monkeypatch.setattr(actors.commands.stop, "stay_ended", lambda service: asked.append(service) or stays)
+    monkeypatch.setattr(actors.tools.commands.stop, "service_of", lambda pid: Service("lab.service", True, True))
+    monkeypatch.setattr(actors.tools.commands.stop, "stay_ended", lambda service: asked.append(service) or stays)
     result = stop()
     assert len(asked) == 1
     assert result.exit_code == (0 if stays else 1)

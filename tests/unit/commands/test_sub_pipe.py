@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from actors.commands import subscribe
+from actors.tools.commands import subscribe
 from cluster.client.core import unread
 from cluster.config import Config, Durable, Flow
 from cluster.testing import LocalCluster

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from actors.commands import certificates
+from actors.tools.commands import certificates
 from tests.support.clients.cli import kittiwake
 
 

@@ -20,10 +20,10 @@ from click.testing import CliRunner
 
 import actors.broker.clients.admin_client
 from actors.cli import main
-from actors.commands.broker import summarise
-from actors.commands.status import describe
-from actors.commands.top import GIVE_SCREEN, TAKE_SCREEN, Live
-from actors.commands.top_view import TopView, number, screen
+from actors.tools.commands.broker import summarise
+from actors.tools.commands.status import describe
+from actors.tools.commands.top import GIVE_SCREEN, TAKE_SCREEN, Live
+from actors.tools.commands.top_view import TopView, number, screen
 from autoscaler.decision import Decision, LayerDecision
 from autoscaler.grid import Grid
 from cluster.admin import Admin

@@ -16,9 +16,9 @@ import actors.launch
 import actors.services.sinks.supervisor
 import actors.services.web.addresses
 import actors.services.web.child
-from actors.commands import broker as module
-from actors.commands.broker import Incidents
 from actors.services.web.console.key import new_key
+from actors.tools.commands import broker as module
+from actors.tools.commands.broker import Incidents
 from cluster.config import Config, load_config
 from cluster.errors import KittiwakeError
 from tests.support.clients.cli import LOST, STATUS, interrupt, kittiwake

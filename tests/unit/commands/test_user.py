@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from actors.broker.storage.users_file import locked, write_users
-from actors.commands import user_change
+from actors.tools.commands import user_change
 from cluster.messages import Definition
 from cluster.users.document import User, decode, read_users
 from cluster.users.secrets import parse_secret
@@ -164,7 +164,7 @@ def test_a_script_adds_the_first_user_with_a_warning(cluster, path, words, tmp_p
 @pytest.mark.parametrize(("flags", "answer", "code"), [((), "n\n", 1), ((), "y\n", 0), (("--yes",), "", 0)])
 def test_a_terminal_is_asked_before_clients_are_disconnected(cluster, path, flags, answer, code, monkeypatch):
     terminal = SimpleNamespace(isatty=lambda: True)
-    monkeypatch.setattr("actors.commands.user.sys", SimpleNamespace(stdin=terminal))
+    monkeypatch.setattr("actors.tools.commands.user.sys", SimpleNamespace(stdin=terminal))
     cluster.connect("lab")
     result = user("add", "anna", "--role", "operator", *flags, stdin=answer)
     assert (result.exit_code, path.exists(), "Go on?" in result.stderr) == (code, code == 0, not flags)

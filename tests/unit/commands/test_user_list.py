@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from actors.broker.storage.users_file import write_users
-from actors.commands import user_list
+from actors.tools.commands import user_list
 from cluster.errors import KittiwakeError
 from cluster.testing import LocalCluster
 from tests.support.clients.cli import kittiwake

@@ -7,7 +7,7 @@ import random
 import msgspec
 import pytest
 
-from actors.commands.condition import _runs_on
+from actors.tools.commands.condition import _runs_on
 from cluster.config import Config, Durable, FoldingSettings, Layers
 from cluster.connection_point.conditions import running
 from cluster.connection_point.inspection.limit_watch import _subject

@@ -85,7 +85,7 @@ async def test_the_command_reaches_every_connection_point_and_replaces_retained_
         def ask(_, request):
             return asyncio.run_coroutine_threadsafe(request(cluster.admin), loop).result()
 
-        monkeypatch.setattr("actors.commands.condition.ask", ask)
+        monkeypatch.setattr("actors.tools.commands.condition.ask", ask)
         await asyncio.to_thread(main, ["condition", "retire", "k=1"], standalone_mode=False)
         assert capsys.readouterr().out == "retired in 4 rules\n"
         await take(results, 5)

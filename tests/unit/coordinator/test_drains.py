@@ -10,13 +10,13 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-import actors.commands.drain
+import actors.tools.commands.drain
 import cluster.admin
 import cluster.testing.assembly
 from actors.broker.supervision import draining
 from actors.broker.supervision.growing import Growth
 from actors.cli import main
-from actors.commands.status import machine_lines
+from actors.tools.commands.status import machine_lines
 from autoscaler.decision import Decision
 from autoscaler.inputs.signals import NodeSignals
 from autoscaler.nodes import Demand
@@ -407,7 +407,7 @@ def test_the_command_shows_progress_and_exits_with_1_if_the_drain_is_undone(monk
 
         return asyncio.run(asked())
 
-    monkeypatch.setattr(actors.commands.drain, "ask", ask)
+    monkeypatch.setattr(actors.tools.commands.drain, "ask", ask)
     result = CliRunner().invoke(main, ["drain", "ip-b"])
     assert (result.exit_code, result.stdout) == (0, "ip-b is drained and can be switched off\n")
     assert without_name(result.stderr).startswith(

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from actors.commands import rebalance
+from actors.tools.commands import rebalance
 from cluster import admin
 from cluster.config import Config, Layers, RebalancingSettings
 from cluster.connection_point.migration import shedding

@@ -4,8 +4,8 @@ from datetime import datetime
 
 import pytest
 
-from actors.commands.top_view import TopView, screen
 from actors.services.web.console.overview import cluster_screen
+from actors.tools.commands.top_view import TopView, screen
 from cluster.config import Config, Layers, Timing
 from cluster.health.verdict import broker_faults
 from cluster.messages import CONNECTION_POINT, COORDINATOR, EXIT_POINT, MATCHER, Heartbeat, Log, Peer, Tick

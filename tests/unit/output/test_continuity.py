@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from actors.backup.output import OutputCopy
 from actors.broker.storage.output_lock import join_output
+from actors.tools.backup.output import OutputCopy
 from cluster.output import extent, scrubbing
 from cluster.output.continuity import REMEDY
 from cluster.output.disk import LocalDisk, open_disk

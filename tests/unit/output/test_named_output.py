@@ -8,8 +8,8 @@ from actors.broker.storage.output_import import _find_source
 from actors.broker.storage.output_lock import join_output
 from actors.broker.storage.output_storage import open_storage
 from actors.broker.storage.waiting import once
-from actors.commands.analyse_options import _locate
-from actors.commands.output import storage_of
+from actors.tools.commands.analyse_options import _locate
+from actors.tools.commands.output import storage_of
 from cluster.config import load_config
 from cluster.output.adopting import STILL_WRITTEN
 from cluster.output.disk import open_disk, write_whole

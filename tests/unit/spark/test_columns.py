@@ -6,7 +6,7 @@ from collections import Counter
 import pyarrow as pa
 import pytest
 
-from actors.commands.pipeline import _lines
+from actors.tools.commands.pipeline import _lines
 from cluster.config.pipeline import TableSettings
 from cluster.errors import SparkError
 from cluster.health.pipeline_status import PipelineReport, TableStatus

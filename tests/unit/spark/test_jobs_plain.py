@@ -21,9 +21,9 @@ from py4j.protocol import Py4JNetworkError
 
 import cluster.spark
 from actors.cli import main
-from actors.commands import analyse
-from actors.commands.analyse_options import Duration, noun_of, operations_in, subscriptions_in
-from actors.commands.failures import CommandFailure, Interrupted
+from actors.tools.commands import analyse
+from actors.tools.commands.analyse_options import Duration, noun_of, operations_in, subscriptions_in
+from actors.tools.commands.failures import CommandFailure, Interrupted
 from cluster.errors import ConfigError, SparkError
 from cluster.output.disk import LocalDisk
 from cluster.readings.limits import Limits, load_limits

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from actors.commands.why import describe
+from actors.tools.commands.why import describe
 from cluster.client import Client, Subscription
 from cluster.errors import FilterError, RefusedError
 from cluster.language import parse

@@ -13,7 +13,7 @@ import pytest
 
 from actors.broker.runtime import start
 from actors.broker.storage import store_disk, waiting
-from actors.commands.status import output_line
+from actors.tools.commands.status import output_line
 from cluster.client import connect
 from cluster.config import ClientPort, Config, Layers, OutputSettings, StoreSettings
 from cluster.messages import EXIT_POINT, Peer

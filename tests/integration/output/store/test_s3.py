@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from actors.broker.storage import store_output
 from actors.broker.storage.output_storage import open_storage, output_location
 from actors.cli import main
-from actors.commands.output import config_for
+from actors.tools.commands.output import config_for
 from cluster.config import config_from, load_config
 from cluster.errors import ConfigError
 from cluster.output import s3 as s3_module

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from actors.commands.status import describe
+from actors.tools.commands.status import describe
 from cluster import ConnectionLostError, PolicyError, latest_per_key
 from cluster.client import Client, Stream
 from cluster.config import Config, Flow

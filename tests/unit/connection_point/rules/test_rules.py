@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from actors.commands.status import rules_line
+from actors.tools.commands.status import rules_line
 from cluster.client import Client
 from cluster.config import FoldingSettings
 from cluster.errors import FilterError, RefusedError

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from actors.backup.making import make_backup
-from actors.backup.restoring import restore_backup
 from actors.broker.storage.damage import damaged_files
 from actors.broker.storage.database import StoreError
 from actors.broker.storage.start_check import replace_damaged_state
+from actors.tools.backup.making import make_backup
+from actors.tools.backup.restoring import restore_backup
 from cluster import connect
 from tests.support.brokers.edge import edge_broker, edge_config
 from tests.support.brokers.edge_commands import edge, status_when, write

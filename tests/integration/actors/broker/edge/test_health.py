@@ -127,7 +127,7 @@ async def test_the_status_and_the_console_include_the_links_of_the_cluster(tmp_p
 @conversation
 async def test_a_dead_webhook_shows_in_the_status_the_console_and_the_metrics(tmp_path, monkeypatch):
     monkeypatch.setattr(health, "STALL_S", 0.05)
-    monkeypatch.setattr("actors.commands.running.SIGNALS", ())  # the command runs in a thread
+    monkeypatch.setattr("actors.tools.commands.running.SIGNALS", ())  # the command runs in a thread
     (tmp_path / "c.yaml").write_text("data_directory: data\n")
 
     async def status(*more):

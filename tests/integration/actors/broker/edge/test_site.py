@@ -11,7 +11,7 @@ import pytest
 from actors.broker.edge import privacy_file
 from actors.broker.edge.settings import load_edge_settings
 from actors.broker.edge.site import LocalUplink
-from actors.commands.status import uplink_line
+from actors.tools.commands.status import uplink_line
 from cluster import connect
 from cluster.config import load_config
 from cluster.errors import ConfigError

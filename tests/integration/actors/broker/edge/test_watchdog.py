@@ -19,7 +19,7 @@ import asyncio, os, re, sys, threading, time
 from actors.broker.process import child_process
 child_process.HUNG_S = {HUNG_S}
 from actors.cli import main
-from actors.commands import edge
+from actors.tools.commands import edge
 
 def deadlock():
     threading.Event().wait()

@@ -12,9 +12,9 @@ import pytest
 from actors.broker.runtime.start import _mqtt_port
 from actors.broker.startup.obstacles import check_start
 from actors.broker.storage.users_file import UsersFile
-from actors.commands.broker import access_warnings
-from actors.commands.certificates import new_certificates
-from actors.commands.status import mqtt_line
+from actors.tools.commands.broker import access_warnings
+from actors.tools.commands.certificates import new_certificates
+from actors.tools.commands.status import mqtt_line
 from cluster.config import ClientPort, Config, Layers, MqttListener, MqttSettings, TlsFiles, config_from, load_config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.mqtt.packets import PublishPacket

@@ -10,7 +10,7 @@ import pytest
 
 from actors.broker.process import logs
 from actors.broker.process.logs import Info, announce, log, logging_to_stderr, report
-from actors.commands.trace import follow
+from actors.tools.commands.trace import follow
 from cluster.client import connect
 from cluster.config.logs import LogSettings
 from cluster.connection_point.clients import client_events

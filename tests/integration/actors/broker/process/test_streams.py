@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from actors.broker.process import streams
-from actors.commands import failures
+from actors.tools.commands import failures
 from tests.support.processes import end, full_pipe
 from tests.support.waiting import WAIT_LIMIT_S
 

@@ -15,7 +15,7 @@ import pytest
 
 from actors.broker.runtime import authenticating
 from actors.broker.runtime.authenticating import Authenticator, ask_directory
-from actors.commands.certificates import new_certificates
+from actors.tools.commands.certificates import new_certificates
 from cluster.messages import Authenticated
 from cluster.users.directory import DirectoryAnswer, Hook
 from cluster.users.gate import DirectoryCheck, LoginRequest

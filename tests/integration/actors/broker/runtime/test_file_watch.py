@@ -11,7 +11,7 @@ import pytest
 
 from actors.broker.edge.broker import single_process_broker
 from actors.broker.runtime import file_watch
-from actors.lifecycle.service_files import ServiceFiles
+from actors.tools.lifecycle.service_files import ServiceFiles
 from bench.common.certificates import certificates
 from cluster.client import connect
 from cluster.config import Config, config_from

@@ -12,7 +12,7 @@ from actors.broker.storage.lease import Candidate, LeaseTable
 from actors.broker.storage.postgres import FORMAT, Documents, Ownership, put_document
 from actors.broker.storage.postgres_coordinator import STATE_DOCUMENT, PostgresCoordinatorStore
 from actors.cli import main
-from actors.commands import user_change
+from actors.tools.commands import user_change
 from cluster.config import Config, StoreSettings
 from cluster.coordinator.stored_state import StoredState, encode_state
 from cluster.messages import Definition

@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from actors.commands.condition import _runs_on
+from actors.tools.commands.condition import _runs_on
 from cluster import connect
 from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.brokers.gateway import gateway

@@ -10,11 +10,11 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from actors.backup.references import with_data_directory
 from actors.cli import main
 from actors.services.pipeline import postgres
 from actors.services.pipeline.loader import describe
 from actors.services.pipeline.supervisor import supervised_pipeline
+from actors.tools.backup.references import with_data_directory
 from cluster.config import LOCAL_OUTPUT, config_from, load_config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.health.pipeline_status import ExportStatus, PipelineReport, TableStatus

@@ -8,12 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.backup.making import make_backup
-from actors.backup.restoring import restore_backup
 from actors.broker.storage.output_writer import OutputWriter
 from actors.broker.storage.session_stores import delete_sessions
 from actors.broker.storage.store import CoordinatorStore, store_path
 from actors.services.sinks import consumer
+from actors.tools.backup.making import make_backup
+from actors.tools.backup.restoring import restore_backup
 from cluster import OverloadedError, connect
 from cluster.messages import EXIT_POINT
 from cluster.output.disk import LocalDisk, _LocalFile

@@ -12,9 +12,9 @@ from click.testing import CliRunner
 
 from actors.broker.edge.broker import single_process_broker
 from actors.cli import main
-from actors.commands.dead_letters import _readable
-from actors.commands.sink import _show
 from actors.services.sinks.supervisor import running_sinks
+from actors.tools.commands.dead_letters import _readable
+from actors.tools.commands.sink import _show
 from cluster.config import load_config
 from cluster.errors import ConfigError
 from cluster.wire.content import payload_attributes
@@ -51,7 +51,7 @@ def test_a_wrong_sink_is_refused_with_its_line(tmp_path, sink, message):
 
 @pytest.mark.parametrize("key", ["proxy", "proxy_file"])
 def test_a_webhook_uses_its_configured_proxy_and_statuses(tmp_path, monkeypatch, key):
-    monkeypatch.setattr("actors.commands.running.SIGNALS", ())
+    monkeypatch.setattr("actors.tools.commands.running.SIGNALS", ())
 
     async def scenario():
         async with Receiver(lambda _: 404) as proxy, Receiver() as target:
@@ -112,7 +112,7 @@ def test_a_dead_letter_shows_its_payload(payload, shown):
 @pytest.mark.slow
 def test_the_sink_process_and_its_commands(tmp_path, monkeypatch):
     path, log = tmp_path / "c.yaml", []
-    monkeypatch.setattr("actors.commands.running.SIGNALS", ())  # the commands run in a thread
+    monkeypatch.setattr("actors.tools.commands.running.SIGNALS", ())  # the commands run in a thread
 
     def configure(**sinks):
         ports = {"client_port": {"port": 0}, "mqtt": {"port": 0}, "metrics": {"enabled": False}}

@@ -12,12 +12,12 @@ import pytest
 from msgspec.structs import replace
 
 from actors.broker.clients.dead_letters import letters_of, resend_letters
-from actors.commands.sink import _read_sinks
 from actors.services.sinks import alarms, consumer, sink
 from actors.services.sinks.postgres import PostgresDestination
 from actors.services.sinks.queues import SinkQueues
 from actors.services.sinks.sink import SinkRunner
 from actors.services.sinks.supervisor import request_reload, running_sinks, wait_for_start
+from actors.tools.commands.sink import _read_sinks
 from bench.common.process import process_tree
 from cluster.client import Notification, connect
 from cluster.config import config_from

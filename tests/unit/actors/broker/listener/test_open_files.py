@@ -9,7 +9,7 @@ import pytest
 from actors.broker.edge.settings import EdgeSettings
 from actors.broker.edge.site import LocalUplink
 from actors.broker.listener.open_files import allow_open_files
-from actors.commands.config_warnings import config_warnings
+from actors.tools.commands.config_warnings import config_warnings
 from cluster.config import ClientLimits, Config
 
 PROGRAM = """

@@ -9,7 +9,7 @@ import pytest
 
 from actors.broker.monitoring.machine_loss import loss_risks
 from actors.broker.startup import ray_facts
-from actors.commands.status import loss_lines, machine_lines
+from actors.tools.commands.status import loss_lines, machine_lines
 from cluster.config import Config, config_from
 from cluster.errors import ConfigError
 from cluster.output.folders import boot_id

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from actors.broker.runtime.node import busy_cores
-from actors.commands.config_warnings import _of_memory
+from actors.tools.commands.config_warnings import _of_memory
 from cluster.config import Config
 from cluster.helpers import resources
 from cluster.helpers.resources import usable_cores, usable_memory, whole_cores

@@ -7,13 +7,13 @@ import time
 
 import pytest
 
-from actors.backup.making import make_backup
-from actors.backup.restoring import restore_backup
 from actors.broker.startup.owners import ForeignDataError, foreign_tables, take_data, take_output
 from actors.broker.storage.owner_records import recorded_owner
 from actors.broker.storage.store import CoordinatorStore
 from actors.services.pipeline.loader import Loader
 from actors.services.pipeline.owning import OwnTables
+from actors.tools.backup.making import make_backup
+from actors.tools.backup.restoring import restore_backup
 from cluster.config import config_from, load_config
 from cluster.health.verdict import warnings_in
 from cluster.output.leases import LEASE_S

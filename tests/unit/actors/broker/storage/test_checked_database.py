@@ -10,9 +10,6 @@ from pathlib import Path
 import pytest
 from msgspec.msgpack import encode
 
-from actors.backup.archive import BackupError
-from actors.backup.making import make_backup
-from actors.backup.restoring import restore_backup
 from actors.broker.storage import checked_database, session_store, store
 from actors.broker.storage.damage import storage_faults
 from actors.broker.storage.database import StoreError
@@ -20,6 +17,9 @@ from actors.broker.storage.dead_letter_files import dead_letters_path
 from actors.broker.storage.full_disk import is_disk_full
 from actors.broker.storage.start_check import replace_damaged_state
 from actors.broker.uplink.outbox_file import OutboxFile
+from actors.tools.backup.archive import BackupError
+from actors.tools.backup.making import make_backup
+from actors.tools.backup.restoring import restore_backup
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.state import SavedState, decode_state
 from cluster.connection_point.journal import (

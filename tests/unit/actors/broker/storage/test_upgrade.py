@@ -12,7 +12,6 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner
 
-from actors.backup.rollback import roll_back_directory
 from actors.broker.storage import postgres, session_store, store
 from actors.broker.storage.database import WITH_LOG, StoreError, stored_format
 from actors.broker.storage.start_check import replace_damaged_state
@@ -20,7 +19,8 @@ from actors.broker.storage.upgrade import COPY, RELEASES, RETURNING, WAIVER, kee
 from actors.broker.storage.users_file import write_users
 from actors.broker.uplink import outbox_file
 from actors.cli import main
-from actors.commands import restart_notes
+from actors.tools.backup.rollback import roll_back_directory
+from actors.tools.commands import restart_notes
 from cluster.connection_point.journal import SaveSession
 from cluster.coordinator.stored_state import encode_state
 from cluster.users.secrets import StoredSecret

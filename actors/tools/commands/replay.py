@@ -1,0 +1,222 @@
+"""`kittiwake replay`: publishes readings from files, paced by their timestamps or at full speed."""
+
+import itertools
+import os
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+
+import click
+
+from actors.broker.clients.publishing import DEMO_SPEED, paced, publish_all
+from actors.broker.process.streams import guard_streams
+from actors.tools.commands.connecting import connected
+from actors.tools.commands.duration import DurationType
+from actors.tools.commands.failures import Interrupted
+from actors.tools.commands.options import ClientOptions, acknowledge_option, client_options
+from actors.tools.commands.running import run
+from actors.tools.commands.table_options import show_form, table_options
+from actors.tools.commands.time_options import TimeOptions, time_options
+from actors.tools.commands.troubles import show_troubles
+from cluster.client import Acknowledge
+from cluster.errors import RejectedError
+from cluster.helpers.quantities import duration_text, plural
+from cluster.readings import FORMATS, CityGenerator, MadridYear, Readings, ReadingsReport, TableOptions, open_readings
+from cluster.readings.dated import DatedReadings
+from cluster.readings.generator import last_year
+from cluster.readings.ordering import by_time
+from cluster.readings.source import TROUBLES_KEPT, Publication, ReadingsError, describe_report
+from cluster.readings.times import NoDatesError, Times
+
+BAR_STEPS = 1_000
+
+DEMO = "demo"
+"""The PATH value that selects generated readings."""
+
+
+class SpeedType(click.ParamType):  # type: ignore[type-arg]
+    """Click type for --speed: `max`, or a multiple of real time."""
+
+    name = "speed"
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float | None:
+        """Return the speed factor, or None for full speed."""
+        if value is None or value == "max":
+            return None
+        try:
+            factor = float(str(value))
+        except ValueError:
+            factor = 0.0
+        if not 0 < factor < float("inf"):
+            self.fail(f"{value!r} is neither max nor a number above 0", param, ctx)
+        return factor
+
+
+@click.command(short_help="Publish readings from a file or folder.")
+@click.argument("path", type=click.Path())
+@client_options
+@acknowledge_option
+@click.option("--format", type=click.Choice(FORMATS), help="Default: madrid for a folder, else by file extension.")
+@click.option(
+    "--speed",
+    type=SpeedType(),
+    default="max",
+    show_default=True,
+    metavar="X|max",
+    help="Replay speed as a multiple of real time.",
+)
+@time_options
+@click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after N readings.")
+@click.option(
+    "--valid-for",
+    type=DurationType(),
+    metavar="DURATION",
+    default=0.0,
+    help="Retain each reading for this long (30, 10m), for later subscribers such as the web page.",
+)
+@table_options
+@click.pass_context
+def replay(
+    ctx: click.Context,
+    path: str,
+    client: ClientOptions,
+    ack: Acknowledge,
+    format: str | None,
+    speed: float | None,
+    timing: TimeOptions,
+    limit: int | None,
+    valid_for: float,
+    table: TableOptions,
+) -> None:
+    """Publish the readings in PATH.
+
+    PATH is a CSV or JSON lines file, optionally gzipped, a folder of Madrid's air-quality files, or - for stdin. `demo`
+    replays the last year of a fictional city at one hour per second, which takes about 2.5 hours.
+
+    Each reading is published with the time that PATH gives it, as `time`, and the first and last time are printed.
+    Ambiguous dates are published as written, with a warning. With --speed or an option for times, they are refused.
+
+    With --speed 3600, one hour of readings takes one second, oldest first. A reading without a timestamp is sent with
+    the previous reading. The CSV format is detected from the first 8 MiB (1 MiB of stdin) and reported. Unusable input
+    is listed on stderr at the end. Exit code 1 if a line was invalid or a reading was refused.
+
+    \b
+    kittiwake replay demo
+    kittiwake replay madrid/ --speed 3600
+    kittiwake replay readings.csv.gz --limit 10000
+    """
+    guard_streams()
+    if path == DEMO and not os.path.exists(path):
+        given = ctx.get_parameter_source("speed") is not click.core.ParameterSource.DEFAULT
+        speed = speed if given else DEMO_SPEED
+        readings: Readings = last_year(time.time())
+        if speed is not None:
+            click.echo(f"a made-up city, its last year in {duration_text(365 * 86_400 / speed)}", err=True)
+    else:
+        readings = open_readings(path, format, table)
+        show_form(readings)
+    dated = _dated(readings, timing, is_paced=speed is not None, is_limited=limit is not None)
+    times = None if speed is None or getattr(readings, "once", False) else dated.times
+    if speed is not None and times is not None and dated.surveyed is not None and times.count:
+        click.echo(describe_pace(dated.surveyed, speed), err=True)
+    outcome = ReplayOutcome()
+
+    async def publish(_: object) -> None:
+        with click.progressbar(length=BAR_STEPS, label="replay", file=sys.stderr) as bar:
+            total = 0 if times is None or not times.count else times.readings
+
+            def done() -> float:
+                return outcome.handed / total if total else readings.fraction
+
+            ordered = dated if times is None or times.ascending else by_time(dated, times.at)
+            shown = _shown(ordered, outcome, done, limit, bar.update)
+            source = shown if speed is None else paced(shown, speed, (dated.times or Times(timing.attribute)).at)
+            async with connected(client) as connection:
+                try:
+                    await publish_all(connection, source, ack, outcome.refused.append, valid_for)
+                finally:
+                    outcome.refused_by_cluster = connection.rejected
+
+    interrupted: Interrupted | None = None
+    start = time.monotonic()
+    try:
+        run(publish, fast=True)
+    except Interrupted as error:
+        interrupted = error
+    for remark in dated.remarks():
+        click.echo(remark, err=True)
+    _report_outcome(readings.report, outcome, time.monotonic() - start)
+    if interrupted is not None:
+        raise interrupted
+    ctx.exit(1 if readings.report.faults or outcome.rejected else 0)
+
+
+@dataclass(slots=True)
+class ReplayOutcome:
+    """Counts how many readings a replay has submitted, and how many of them were rejected."""
+
+    handed: int = 0  # readings passed to the client
+    refused: list[RejectedError] = field(default_factory=list)  # one without a sequence was rejected before sending
+    refused_by_cluster: int = 0
+
+    @property
+    def rejected(self) -> int:
+        return self.refused_by_cluster + sum(refusal.sequence is None for refusal in self.refused)
+
+
+def _report_outcome(report: ReadingsReport, outcome: ReplayOutcome, seconds: float) -> None:
+    show_troubles(report)
+    for refusal in outcome.refused[:TROUBLES_KEPT]:
+        click.echo(f"refused: {refusal.reason}", err=True)
+    if report.trouble_count or report.values != report.published or outcome.rejected:
+        click.echo(f"{describe_report(report)}; {plural(outcome.rejected, 'reading')} refused", err=True)
+    published = outcome.handed - outcome.rejected
+    rate = published / max(seconds, 1e-9)
+    click.echo(f"{plural(published, 'reading')} published in {seconds:.1f} s, {rate:,.0f} a second", err=True)
+
+
+def _dated(readings: Readings, timing: TimeOptions, *, is_paced: bool, is_limited: bool) -> DatedReadings:
+    """Return the readings with their times. Raises ReadingsError if an option needs dates that are unclear."""
+    if isinstance(readings, CityGenerator | MadridYear) and timing.attribute == "time":
+        return DatedReadings(readings, Times("time"))  # known to be whole seconds in ascending order
+    is_strict = is_paced or timing != TimeOptions("time", None, None)  # whether the user has asked for the times
+    try:
+        return DatedReadings(readings, timing.survey(readings, is_whole=is_paced or not is_limited), is_strict)
+    except NoDatesError as error:
+        if is_paced and not getattr(readings, "once", False):  # a pipe's later readings may have times
+            raise ReadingsError(f"--speed has no times to follow: {error}") from error
+        click.echo(f"the readings get the time of the replay: {error}", err=True)
+    except ReadingsError as error:
+        if is_strict:
+            raise
+        click.echo(f"warning: the readings are published as they are written: {error}", err=True)
+    return DatedReadings(readings, None)
+
+
+def describe_pace(times: Times, speed: float) -> str:
+    text = f"pace: by {times.name}"
+    text += "" if times.form == "seconds" else f" ({times.form})"
+    text += "" if times.ascending else ", which runs backwards in places: sorted, the oldest first"
+    span = times.last - times.first
+    return f"{text}; {duration_text(span)} of readings in {duration_text(span / speed)}, from {times.span}"
+
+
+def _shown(
+    publications: Iterable[Publication],
+    outcome: ReplayOutcome,
+    done: Callable[[], float],
+    limit: int | None,
+    advance: Callable[[int], None],
+) -> Iterator[Publication]:
+    """Yield and count at most `limit` readings, and advance the progress bar. `done` returns the fraction read."""
+    steps = 0
+    for count, publication in enumerate(itertools.islice(publications, limit)):
+        outcome.handed += 1
+        yield publication
+        if count % 256 == 0:
+            now = int(BAR_STEPS * (done() if limit is None else max(done(), count / limit)))
+            if now > steps:
+                advance(now - steps)
+                steps = now
+    advance(BAR_STEPS - steps)
