@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from cluster.errors import FilterError
-from cluster.helpers.values import plain_value
 from cluster.language.polygon import Polygon, Ring, read_wkt
 from cluster.language.polygon_input import coordinate_problem, polygons_in
+from cluster.language.values import plain_value
 from cluster.payloads.text import to_text
 
 Remark = Callable[[str], object]

@@ -64,8 +64,8 @@ from cluster.client.publisher import Acknowledge
 from cluster.client.source import Interest, Source
 from cluster.client.streams import Notifications, Policy, Stream, Subscription, SubscriptionGroup
 from cluster.client.tls import FilePath
-from cluster.helpers.values import ValueLike
 from cluster.language.queue_policy import latest_per_key
+from cluster.language.values import ValueLike
 from cluster.wire.frames import DefinedCondition
 from cluster.wire.origin import Origin
 

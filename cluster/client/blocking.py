@@ -37,7 +37,7 @@ from cluster.client.threads import CallbackThread
 from cluster.client.tls import FilePath
 from cluster.errors import ConfigError, ConnectionLostError, RejectedError
 from cluster.helpers.duration import Duration, seconds_of
-from cluster.helpers.values import ValueLike
+from cluster.language.values import ValueLike
 from cluster.wire.frames import DefinedCondition
 
 if TYPE_CHECKING:

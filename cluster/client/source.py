@@ -23,7 +23,7 @@ from cluster.client.publisher import Acknowledge, PublishingClient
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError, RejectedError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.helpers.timeouts import time_limit
-from cluster.helpers.values import plain_value
+from cluster.language.values import plain_value
 from cluster.wire.frames import LEASE_MS_MAX, Advertise, InterestChanged
 
 if TYPE_CHECKING:

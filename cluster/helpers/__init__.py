@@ -5,10 +5,7 @@
     units           the units of settings: durations, sizes and percentages
     timestamps      parses and formats timestamps
     quantities      formats sizes, durations and counts
-    values          converts Python values to attribute values
     log_once        logs a hint once per process
-    cut_lists       the attributes that show which lists have lost elements
-    empties         the attribute that names a reading's empty lists and objects
     timeouts        a timeout that also works in a cancelled task
     turns           splits long work on an event loop into turns
     empty           shared empty containers, which save memory per client

@@ -7,6 +7,10 @@
     inputs          the attributes that a filter with terms reads
     limits          size limits
 
+    values          converts Python values to attribute values
+    cut_lists       the attributes that show which lists have lost elements
+    empties         the attribute that names a reading's empty lists and objects
+
     lexer           splits text into tokens
     parser          the grammar that filters and rules share
     text            parses filter text into a tree

@@ -13,7 +13,6 @@ from collections.abc import Iterable
 from typing import NoReturn
 
 from cluster.errors import FilterError
-from cluster.helpers.values import ValueLike
 from cluster.language import expression, tree
 from cluster.language.expression import (
     TESTED,
@@ -26,6 +25,7 @@ from cluster.language.expression import (
 from cluster.language.printer import expression_text, text_of
 from cluster.language.terms import tree_of_condition
 from cluster.language.tree import Tree
+from cluster.language.values import ValueLike
 
 Operand = ValueLike
 

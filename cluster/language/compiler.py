@@ -12,9 +12,9 @@ import msgspec
 
 from cluster.errors import FilterError
 from cluster.helpers import fast_paths
-from cluster.helpers.cut_lists import is_whole
-from cluster.helpers.empties import EMPTY, LIST, empties_in
 from cluster.language import expression
+from cluster.language.cut_lists import is_whole
+from cluster.language.empties import EMPTY, LIST, empties_in
 from cluster.language.expression import (
     TESTED,
     Absolute,

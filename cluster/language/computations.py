@@ -22,8 +22,8 @@ from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from cluster.helpers.cut_lists import is_whole
 from cluster.language.combine import Atoms, combine
+from cluster.language.cut_lists import is_whole
 from cluster.language.encoding import decode_normal
 from cluster.language.expression import (
     Compared,

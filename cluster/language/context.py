@@ -12,7 +12,6 @@ from types import MappingProxyType
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.helpers.values import plain_value
 from cluster.language import tree
 from cluster.language.terms import bound_term, tested_term
 from cluster.language.tree import (
@@ -25,6 +24,7 @@ from cluster.language.tree import (
     Scalar,
     Tree,
 )
+from cluster.language.values import plain_value
 from cluster.language.variables import CONTEXT_NAME, bound_predicate, variables_of
 
 Context = Mapping[str, Scalar]

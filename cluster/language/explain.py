@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from cluster.helpers.cut_lists import CUT, WHOLE_LISTS
 from cluster.language import geo, normal
 from cluster.language.alike import difference
+from cluster.language.cut_lists import CUT, WHOLE_LISTS
 from cluster.language.evaluate import evaluate, kind_of
 from cluster.language.expression import Element
 from cluster.language.inputs import among, list_meant

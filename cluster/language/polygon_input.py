@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.helpers.values import plain_value
 from cluster.language.limits import VERTICES_MAX
 from cluster.language.polygon import IndexedRing, Point, Polygon, Ring, read_wkt, side, wkt_of
+from cluster.language.values import plain_value
 
 _LON, _LAT = 0, 1  # the indexes of a Point
 _NESTING_MAX = 8

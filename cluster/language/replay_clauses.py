@@ -14,7 +14,7 @@ from typing import NamedTuple, TypedDict
 from cluster.errors import FilterError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.helpers.timestamps import iso_text
-from cluster.helpers.values import warn_naive
+from cluster.language.values import warn_naive
 
 Moment = Duration | datetime | date
 """A point in time: "now", a duration before now such as "24h", a datetime, or ISO 8601 text (UTC without a zone).

@@ -13,10 +13,10 @@ from collections.abc import Iterable, Iterator, Sequence
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.helpers.values import plain_value
 from cluster.language import patterns
 from cluster.language.limits import FilterLimits
 from cluster.language.polygon_input import canonical_area
+from cluster.language.values import plain_value
 
 Scalar = bool | int | float | str
 

@@ -18,7 +18,7 @@ import numpy.typing as npt
 import pyarrow as pa
 from msgspec.structs import replace
 
-from cluster.helpers.cut_lists import CUT, WHOLE_LISTS
+from cluster.language.cut_lists import CUT, WHOLE_LISTS
 from cluster.language.evaluate import evaluate, is_inside
 from cluster.language.inputs import among
 from cluster.language.terms import Term, term_of

@@ -8,7 +8,7 @@ import math
 from typing import Any, Final, NamedTuple
 
 from cluster.errors import RejectedError
-from cluster.helpers import cut_lists
+from cluster.language import cut_lists
 
 Value = bool | int | float | str | None
 Pairs = list[tuple[str, Any]]

@@ -11,8 +11,8 @@ from itertools import chain
 from operator import length_hint
 from typing import Any, Final
 
-from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, is_in_list, may_lack_elements, outer_list, whole_lists
-from cluster.helpers.empties import EMPTY, LIST, OBJECT, Empty, empties_in, empties_text
+from cluster.language.cut_lists import CUT, WHOLE_LISTS, is_in_list, may_lack_elements, outer_list, whole_lists
+from cluster.language.empties import EMPTY, LIST, OBJECT, Empty, empties_in, empties_text
 from cluster.payloads.decoded import Measured, Value
 from cluster.payloads.sharing import Described, Trace
 from cluster.payloads.text import number_if_obvious

@@ -7,7 +7,7 @@ rest of the payload is the *envelope* that its readings share.
 
 from typing import Any, NamedTuple
 
-from cluster.helpers.cut_lists import is_in_list
+from cluster.language.cut_lists import is_in_list
 from cluster.payloads.decoded import CUT, DecodedReadings, Value, check_readings
 from cluster.payloads.mapping import child
 from cluster.payloads.senml import is_pack, resolve_pack

@@ -21,8 +21,8 @@ from typing import Any
 
 import msgspec
 
-from cluster.helpers.empties import EMPTY
 from cluster.language.context import Context
+from cluster.language.empties import EMPTY
 from cluster.language.expression import Quantified, walk
 from cluster.language.tree import Scalar
 from cluster.rules.compiled import Attributes, Evaluator, Memory, RowMemory

@@ -13,8 +13,8 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from cluster.config.ngsi import SERVER_CLIENT_ID
-from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, outer_list
 from cluster.language import tree
+from cluster.language.cut_lists import CUT, WHOLE_LISTS, outer_list
 from cluster.language.denormalise import tree_of_normal
 from cluster.language.expression import Quantified, Tested
 from cluster.language.filter import Filter, parse

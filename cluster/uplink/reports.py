@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.helpers.cut_lists import CUT, WHOLE_LISTS
 from cluster.language import normal_matches, parse
 from cluster.language.context import NO_CONTEXT
+from cluster.language.cut_lists import CUT, WHOLE_LISTS
 from cluster.language.expression import is_path
 from cluster.language.inputs import among, atom_inputs
 from cluster.language.limits import WIDEST_LIMITS

@@ -6,7 +6,7 @@ rejected:
     nested mappings     flattened with dots: {"wind": {"speed": 3.5}} -> {"wind.speed": 3.5}
     models              as mappings of their fields (`models.py`)
     lists, tuples       with `flatten_lists`, as in an MQTT payload: {"power": [20, 0]} -> {"power.0": 20, "power.1": 0}
-    empty lists, dicts  named in one attribute (`helpers/empties.py`)
+    empty lists, dicts  named in one attribute (`language/empties.py`)
     other values        converted by `plain_value`, or rejected
 
 A dict of plain values with previously seen names takes a fast path of about 1 µs for six attributes. Everything else
@@ -25,9 +25,9 @@ import msgspec
 from cluster.client.core.models import Publishable, round_trip_fault, unpack_model
 from cluster.errors import RejectedError
 from cluster.helpers import fast_paths
-from cluster.helpers.empties import EMPTY, LIST, OBJECT, Empty, empties_in, empties_text
 from cluster.helpers.log_once import warn_once
-from cluster.helpers.values import PLAIN_TYPES, plain_value
+from cluster.language.empties import EMPTY, LIST, OBJECT, Empty, empties_in, empties_text
+from cluster.language.values import PLAIN_TYPES, plain_value
 from cluster.payloads.flattening import INTEGER_END, INTEGER_LOWEST, LIST_BYTES, NAME_BYTES, NESTING, flattened
 
 Value = bool | int | float | str | None

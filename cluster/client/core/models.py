@@ -17,8 +17,8 @@ from typing import Annotated, Any, ClassVar, Protocol
 import msgspec
 
 from cluster.errors import DecodeError
-from cluster.helpers.empties import EMPTY, LIST, empties_in
-from cluster.helpers.values import imported
+from cluster.language.empties import EMPTY, LIST, empties_in
+from cluster.language.values import imported
 
 CLASSES_CACHED = 1024
 PYDANTIC_SECONDS_MAX = 2e10

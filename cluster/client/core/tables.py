@@ -19,7 +19,7 @@ import msgspec
 from cluster.client.core.attributes import AttributePacker
 from cluster.errors import RejectedError
 from cluster.helpers import fast_paths
-from cluster.helpers.values import PLAIN_TYPES, imported, plain_value, tick_seconds, warn_naive
+from cluster.language.values import PLAIN_TYPES, imported, plain_value, tick_seconds, warn_naive
 from cluster.payloads.flattening import INTEGER_END, INTEGER_LOWEST, NESTING
 
 SLICE_CELLS = 32_768

@@ -10,7 +10,7 @@ from cluster.connection_point.state.output_gate import PASSES, OutputGate
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.state.traces import trace_frame
-from cluster.helpers.empties import EMPTY
+from cluster.language.empties import EMPTY
 from cluster.messages import Instruction
 from cluster.wire import columns, frames
 from cluster.wire.split import without_attribute

@@ -10,9 +10,9 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, is_in_list, may_lack_elements
-from cluster.helpers.empties import EMPTY, empties_in, empties_text
 from cluster.language.covering import names_of
+from cluster.language.cut_lists import CUT, WHOLE_LISTS, is_in_list, may_lack_elements
+from cluster.language.empties import EMPTY, empties_in, empties_text
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import parse
 from cluster.language.inputs import without_terms

@@ -17,9 +17,9 @@ from cluster.client.core.tables import pack_rows
 from cluster.client.filters import filter_text
 from cluster.errors import RejectedError
 from cluster.helpers import log_once
-from cluster.helpers.values import plain_value
 from cluster.language.builder import F
 from cluster.language.context import changed_context
+from cluster.language.values import plain_value
 from cluster.testing import LocalCluster
 from tests.support.conversation import simulated
 

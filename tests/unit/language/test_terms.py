@@ -9,9 +9,9 @@ import pytest
 
 from cluster import F, FilterError, parse
 from cluster.errors import CodecError
-from cluster.helpers.cut_lists import CUT
 from cluster.language import as_filter, decode_normal, encode_normal, normal_matches, tree_of_normal
 from cluster.language.context import bound
+from cluster.language.cut_lists import CUT
 from cluster.language.evaluate import evaluate
 from cluster.language.limits import WIDEST_LIMITS, FilterLimits
 from cluster.language.normal import OneOf

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from cluster import parse
-from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, whole_lists
+from cluster.language.cut_lists import CUT, WHOLE_LISTS, whole_lists
 from cluster.payloads.flattening import drop_excess, flattened
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule

@@ -12,8 +12,8 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final
 
 from cluster.errors import FilterError
-from cluster.helpers.cut_lists import CUT, is_in_list
 from cluster.language import F
+from cluster.language.cut_lists import CUT, is_in_list
 from cluster.language.normal import Value
 from cluster.payloads.presets import CLOCKS
 from cluster.readings.madrid import QUANTITIES
