@@ -22,7 +22,7 @@ ROOT = Path(__file__).parents[1]
 PACKAGES = ("cluster", "autoscaler", "actors")
 
 LAYERS = (
-    ("errors", "messages"),
+    ("errors", "messages", "quota"),
     ("helpers",),
     ("wire", "health"),
     ("language",),

@@ -16,11 +16,11 @@ from cluster.config import Config
 from cluster.coordinator.divisions import parts_after
 from cluster.coordinator.stored_state import StoredState
 from cluster.errors import NotPermittedError, RefusedError
-from cluster.helpers.quota import may_take
 from cluster.language.inputs import tree_inputs
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import ConditionReport, Definition
 from cluster.messages.conditions import ConditionState, PartReport
+from cluster.quota import may_take
 from cluster.rules.carrying import can_carry
 from cluster.rules.cost import FREE, CostAccount, cost_of_text
 from cluster.rules.expression import is_stateful

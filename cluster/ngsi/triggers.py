@@ -6,13 +6,13 @@ subscription, or a restart, therefore cannot alter which changes were notified.
 
 from typing import Any, Final
 
-from cluster.helpers.quota import may_take
 from cluster.ngsi.changes import Change
 from cluster.ngsi.entity import Entity
 from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.query import Expression, Query
 from cluster.ngsi.subscription import Condition, Subscription
 from cluster.ngsi.syntax import date_at
+from cluster.quota import may_take
 
 PER_ENTITY_MAX: Final = 500  # the maximum number of subscriptions that name one entity id
 BY_PATTERN_MAX: Final = 1000

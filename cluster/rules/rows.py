@@ -13,9 +13,9 @@ from typing import Any
 import msgspec
 
 from cluster.errors import RefusedError
-from cluster.helpers.quota import share, with_reserve
 from cluster.language.tree import Scalar
 from cluster.language.zones import Zones
+from cluster.quota import share, with_reserve
 from cluster.rules.compiled import RowMemory
 from cluster.rules.keys import Key
 from cluster.rules.outages import Outages
@@ -91,7 +91,7 @@ class RuleBudget:
     """A budget of keys and estimated bytes that the rules of one client or one connection point share.
 
     A client's usage is also charged to its `parent`, the connection point's budget. If other users have taken the
-    parent's bytes, the clients of a `user` may overdraw it, up to that user's fair share (`cluster/helpers/quota.py`).
+    parent's bytes, the clients of a `user` may overdraw it, up to that user's fair share (`cluster/quota.py`).
     """
 
     def __init__(self, max_keys: int, max_size: int, parent: RuleBudget | None = None, user: str = "") -> None:

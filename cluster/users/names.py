@@ -55,7 +55,7 @@ def owner_of(client_id: str) -> str:
 
 
 def sharer_of(client_id: str) -> str:
-    """Return whose share of a pool (`cluster/helpers/quota.py`) a client draws from. That is usually its user.
+    """Return whose share of a pool (`cluster/quota.py`) a client draws from. That is usually its user.
 
     Conditions share one, and shared rules another, because any subscriber can start a shared rule. The NGSI server's
     queues have a share for each NGSI user, whom the part of their name before the dot stands for.

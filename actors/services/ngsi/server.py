@@ -29,8 +29,8 @@ from cluster.client import Client
 from cluster.client.address import join_address
 from cluster.config import Config
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError
-from cluster.helpers.quota import Quota
 from cluster.ngsi.errors import NgsiError
+from cluster.quota import Quota
 from cluster.users.budgets import PublishingBudget
 from cluster.users.gate import Gate
 

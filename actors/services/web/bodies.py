@@ -8,8 +8,8 @@ import msgspec
 from aiohttp import web
 
 from actors.services.web.api.forms import BODY_BYTES, HttpError
-from cluster.helpers.quota import Quota
 from cluster.helpers.turns import in_turns
+from cluster.quota import Quota
 
 BODY_S = 30.0
 BODIES_BYTES = 64 << 20

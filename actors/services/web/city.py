@@ -24,7 +24,7 @@ from actors.services.web.users import POLL_S, Visitor
 from actors.services.web.zones import ConditionZones
 from cluster.errors import KittiwakeError
 from cluster.helpers.log_once import warn_once
-from cluster.helpers.quota import Quota
+from cluster.quota import Quota
 
 ONLY_POLLUTANTS = (
     "the map offers only air pollutants, as it did in the release that wrote this cluster's data; "

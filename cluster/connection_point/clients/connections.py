@@ -25,9 +25,9 @@ from cluster.connection_point.state.records import Connection, Refusal, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.state.traces import Traces, describe, trace_event
 from cluster.health.verdict import OPEN_FILES
-from cluster.helpers.quota import may_take
 from cluster.messages import ClientCertificate
 from cluster.messages.ids import SESSION_MASK
+from cluster.quota import may_take
 from cluster.users.gate import Gate
 from cluster.wire import frames
 from cluster.wire.frames import SESSION_MOVES, Bye

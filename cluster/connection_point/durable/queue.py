@@ -13,7 +13,7 @@ from cluster.connection_point.durable.entries import OwedNotification, StoredNot
 from cluster.connection_point.durable.entry_ranges import EntryRanges
 from cluster.connection_point.journal import Append, Discard, Write
 from cluster.helpers.empty import NO_LIST, NO_SET
-from cluster.helpers.quota import may_take
+from cluster.quota import may_take
 from cluster.users.names import sharer_of
 from cluster.wire.results import PUBLISHER_PREFIX
 from cluster.wire.sequences import Ranges

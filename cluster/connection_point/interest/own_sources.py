@@ -25,13 +25,13 @@ from cluster.connection_point.state.counters import decrement
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.errors import FilterError, RefusedError
-from cluster.helpers.quota import may_take
 from cluster.interest.announcement import Announcement, without
 from cluster.interest.answers import WANTS_ALL, WANTS_NOTHING, form_of, includes, union
 from cluster.interest.cards import details_of
 from cluster.language import encode_normal, tree_of_normal
 from cluster.language.printer import text_of
 from cluster.messages.interest import AnnouncedSource, SourcesChanged, SourcesWanted
+from cluster.quota import may_take
 from cluster.users.permission import Permission
 from cluster.wire.frames import Advertise, InterestChanged, InterestHeard, PlacedReport, Refused
 

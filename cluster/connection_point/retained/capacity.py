@@ -7,7 +7,7 @@ rules another (`sharer_of`). The limits can be exceeded in two ways:
   therefore multiplied by PROVISIONAL_FACTOR for a message with a key, until the connection points have found out
   whether the key is in use. The message then stays if it replaces another one anywhere, or if it fits after all.
 * From the *reserve*. In a cluster with users, each limit has some extra capacity for the sharers who hold little
-  (`cluster/helpers/quota.py`). The sharer "" gets none of it.
+  (`cluster/quota.py`). The sharer "" gets none of it.
 
 The `shortage` methods return why one more message exceeds `factor` times a limit, or None if it fits.
 """
@@ -15,7 +15,7 @@ The `shortage` methods return why one more message exceeds `factor` times a limi
 from collections import Counter
 
 from cluster.config import ValidSettings
-from cluster.helpers.quota import may_take
+from cluster.quota import may_take
 
 PROVISIONAL_FACTOR = 2
 RESULTS_DIVISOR = 4  # the results of conditions may take a quarter of each limit, and those of shared rules another

@@ -13,7 +13,7 @@ from cluster.connection_point.durable.restoring import restore_session
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import EndSession, Journal, Recovered
 from cluster.connection_point.state.counters import decrement
-from cluster.helpers.quota import may_take, with_reserve
+from cluster.quota import may_take, with_reserve
 from cluster.users.names import owner_of, sharer_of
 from cluster.wire.groups import group_of
 from cluster.wire.results import PUBLISHER_PREFIX

@@ -36,13 +36,13 @@ from cluster.client import Client, Notification, Subscription
 from cluster.client.filters import has_rule
 from cluster.config import Config
 from cluster.errors import KittiwakeError, RefusedError
-from cluster.helpers.quota import Quota
 from cluster.helpers.timestamps import iso_text
 from cluster.helpers.turns import in_turns
 from cluster.language import F
 from cluster.language.filter import read_filter
 from cluster.language.inputs import tree_inputs
 from cluster.language.replay_clauses import NOW, Past, past_of, split_past, with_past
+from cluster.quota import Quota
 from cluster.readings.reading import ReadingColumns
 from cluster.wire.results import NAME_ATTRIBUTE
 

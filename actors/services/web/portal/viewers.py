@@ -24,7 +24,7 @@ from actors.services.web.portal.series import HoursNeeded
 from actors.services.web.portal.stations import MapLimit, Stations
 from cluster.config import WebSettings
 from cluster.errors import RefusedError
-from cluster.helpers.quota import Quota
+from cluster.quota import Quota
 
 PICTURES_MAX = 200
 """Beyond this many open queries, a new one gets the stations of the whole city, and the browser crops them."""

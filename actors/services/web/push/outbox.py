@@ -36,8 +36,8 @@ from cluster.client import Notification
 from cluster.errors import RefusedError, RejectedError
 from cluster.health.verdict import PUSH_SINK
 from cluster.helpers.failure_policy import FailurePolicy
-from cluster.helpers.quota import Quota, with_reserve
 from cluster.helpers.turns import Turn, in_turns
+from cluster.quota import Quota, with_reserve
 
 PHONES_MAX = 10_000
 ALARMS_MAX = 10_000

@@ -29,7 +29,7 @@ from actors.services.web.site import Site
 from actors.services.web.visitors import VISITORS, json_response, refusal
 from cluster.config.web import WebPush
 from cluster.errors import KittiwakeError, RefusedError
-from cluster.helpers.quota import Quota
+from cluster.quota import Quota
 
 PUSH = web.AppKey("push", PushRunner)
 PER_MINUTE = 20_000

@@ -1,6 +1,6 @@
 """The shares of a pool."""
 
-from cluster.helpers.quota import Quota
+from cluster.quota import Quota
 
 
 def fill(quota, user):
