@@ -22,7 +22,7 @@ ROOT = Path(__file__).parents[1]
 PACKAGES = ("cluster", "autoscaler", "actors")
 
 LAYERS = (
-    ("errors", "messages", "quota"),
+    ("errors", "messages", "quota", "failure_policy"),
     ("helpers",),
     ("wire", "health"),
     ("language",),

@@ -15,7 +15,6 @@
     files           replaces local files atomically
     installation    the names and folders of Kittiwake's modules, in a checkout or a wheel
     resources       the cores and memory that this process may use
-    failure_policy  decides whether a failed delivery is the item's fault or the destination's
 
 Import each from its module, so that a client does not load PyYAML.
 """

@@ -11,7 +11,7 @@ After IDLE_AFTER_BREAKS such failures, each new connection sends nothing for IDL
 is at fault, and the item is no longer suspected.
 """
 
-from cluster.helpers.failure_policy import FailurePolicy
+from cluster.failure_policy import FailurePolicy
 from cluster.uplink.ends import RECONNECT, RETRY_S, Destination
 
 SOON_US = 10_000_000  # a connection that ends later than this after the last send counts as an outage

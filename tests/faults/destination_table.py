@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 from unittest import mock
 
+from cluster.failure_policy import REFUSALS_MAX
 from cluster.health import verdict as health
-from cluster.helpers.failure_policy import REFUSALS_MAX
 from tests.support.brokers.edge import edge_broker
 from tests.support.waiting import deadline
 

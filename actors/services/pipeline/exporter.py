@@ -15,8 +15,8 @@ from actors.services.pipeline.loader import RETRY_S, describe
 from actors.services.pipeline.places import settings_of
 from cluster.config import Config
 from cluster.config.pipeline import aggregate_name
+from cluster.failure_policy import FailurePolicy
 from cluster.health.pipeline_status import ExportStatus
-from cluster.helpers.failure_policy import FailurePolicy
 from cluster.output.disk import open_disk
 
 CHECK_S = 30.0

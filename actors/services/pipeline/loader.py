@@ -12,8 +12,8 @@ from actors.services.pipeline.owning import OwnTables
 from actors.services.pipeline.places import log_of, s3_keys, settings_of, table_statuses
 from cluster.config import Config
 from cluster.errors import KittiwakeError
+from cluster.failure_policy import FailurePolicy
 from cluster.health.pipeline_status import PipelineReport, TableStatus
-from cluster.helpers.failure_policy import FailurePolicy
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession

@@ -1,6 +1,6 @@
 """Delivers the notifications of a durable session to a destination: at least once, and in order.
 
-A notification is acknowledged only after the destination has accepted it. `cluster.helpers.failure_policy` decides what
+A notification is acknowledged only after the destination has accepted it. `cluster.failure_policy` decides what
 follows a failure. The consumer keeps the notification meanwhile, because `Notification.refuse` would let later
 notifications overtake it. Memory is bounded by the client's receive window; everything else waits in the session's
 queue.
@@ -34,7 +34,7 @@ from actors.services.sinks.messages import TimeOf, time_of
 from cluster.client import Client, Notification, Subscription
 from cluster.client.filters import has_past
 from cluster.errors import KittiwakeError, SessionError
-from cluster.helpers.failure_policy import Evidence, Failure, FailurePolicy
+from cluster.failure_policy import Evidence, Failure, FailurePolicy
 from cluster.payloads.decoded import CUT
 from cluster.wire.frames import Settle
 

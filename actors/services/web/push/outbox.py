@@ -34,8 +34,8 @@ from actors.services.web.push.records import NOT_CHOSEN, SENT, WAITING, Phone, P
 from actors.services.web.push.services import WITNESSES, Host, Service
 from cluster.client import Notification
 from cluster.errors import RefusedError, RejectedError
+from cluster.failure_policy import FailurePolicy
 from cluster.health.verdict import PUSH_SINK
-from cluster.helpers.failure_policy import FailurePolicy
 from cluster.helpers.turns import Turn, in_turns
 from cluster.quota import Quota, with_reserve
 

@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from cluster.config.sinks import DESTINATIONS
-from cluster.helpers.failure_policy import REFUSALS_MAX
+from cluster.failure_policy import REFUSALS_MAX
 from tests.integration.actors.services.sinks.alarms_support import broker_for, mute, report, sent
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation
@@ -61,7 +61,7 @@ async def test_all_keys_share_the_limit_of_refusals_and_the_proof_that_ends_it(t
 @conversation
 async def test_a_run_of_bad_notifications_beyond_the_window_ends_too(tmp_path, monkeypatch):
     monkeypatch.setitem(DESTINATIONS, "webhook", DESTINATIONS["webhook"]._replace(window=4))
-    monkeypatch.setattr("cluster.helpers.failure_policy.DOUBT_S", 0.01)
+    monkeypatch.setattr("cluster.failure_policy.DOUBT_S", 0.01)
     async with webhook(tmp_path, lambda one: 200 if one.attributes["n"] == 30 else 400) as (receiver, broker, sink):
         await publish(broker, numbered(31))
         await until(lambda: sink.progress.delivered)
@@ -73,8 +73,8 @@ async def test_a_run_of_bad_notifications_beyond_the_window_ends_too(tmp_path, m
 @pytest.mark.parametrize("kind", ["504", "timeout", "apprise"])
 @conversation
 async def test_a_notification_that_looks_like_an_outage_is_passed(tmp_path, monkeypatch, kind):
-    monkeypatch.setattr("cluster.helpers.failure_policy.STALLED_S", 0)
-    monkeypatch.setattr("cluster.helpers.failure_policy.UNCLEAR_MAX", 2)
+    monkeypatch.setattr("cluster.failure_policy.STALLED_S", 0)
+    monkeypatch.setattr("cluster.failure_policy.UNCLEAR_MAX", 2)
 
     async def respond(request):
         if b"poison" not in request.body:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cluster.helpers.failure_policy import (
+from cluster.failure_policy import (
     BREAKS_MAX,
     DOUBT_S,
     REFUSALS_MAX,
