@@ -27,7 +27,7 @@ from cluster.client.core.models import Publishable
 from cluster.client.core.notification import Notification
 from cluster.client.core.tables import Table, library_of, pack_rows
 from cluster.client.credentials import Password
-from cluster.client.decoding import BlockingDecodedStream, Columns, T
+from cluster.client.decoding import BlockingDecodedStream, Columns
 from cluster.client.events import ConnectionEvent
 from cluster.client.loop_thread import Crossing, LoopThread, result_of
 from cluster.client.publisher import Acknowledge
@@ -537,7 +537,7 @@ class BlockingStream[StreamT: Stream]:
         """Like `take`, but return a list of values per attribute; see `Stream.take_columns`."""
         return Columns(self.take(limit, timeout_s=timeout_s), names)
 
-    def decoded(self, model: type[T]) -> BlockingDecodedStream[T]:
+    def decoded[T](self, model: type[T]) -> BlockingDecodedStream[T]:
         """Read this stream as pairs of an instance of a class and its notification; see `Stream.decoded`."""
         return BlockingDecodedStream(model, self.take, self._channel, self._stream._inbox, self._thread.wait)
 

@@ -1,11 +1,12 @@
 """Options that override the automatic detection of a CSV file's format."""
 
 import functools
+from collections.abc import Callable
 from typing import Any, cast
 
 import click
 
-from actors.tools.commands.options import Command, options
+from actors.tools.commands.options import options
 from cluster.readings import Readings, TableOptions
 
 NAMED = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";", "space": " ", "bar": "|"}
@@ -20,7 +21,7 @@ def _separator(ctx: click.Context, param: click.Parameter, value: str | None) ->
     return value
 
 
-def table_options(command: Command) -> Command:
+def table_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Add the CSV format options, and pass them to the command as `table`."""
 
     @functools.wraps(command)

@@ -4,13 +4,12 @@ import functools
 import itertools
 import time
 import zoneinfo
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import tzinfo
 from typing import Any, NamedTuple, cast
 
 import click
 
-from actors.tools.commands.options import Command
 from cluster.helpers.timestamps import ORDERS, Order
 from cluster.readings import CsvFile, JsonLinesFile, Readings
 from cluster.readings.source import Publication
@@ -55,7 +54,7 @@ def _zone(ctx: click.Context, param: click.Parameter, name: str | None) -> tzinf
         raise click.BadParameter(f"{name!r} is no time zone; write a name such as Europe/Madrid") from None
 
 
-def time_options(command: Command) -> Command:
+def time_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Add `--time-attribute`, `--dates` and `--timezone`. The command gets them as one argument, `timing`."""
 
     @click.option(
