@@ -1,8 +1,8 @@
 """The Ray actor of the coordinator. One instance is active, and others may be on standby.
 
 The launcher creates and starts the first instance, which creates the standby. The standby preloads its modules and
-waits to be elected (`actors/broker/supervision/succession.py`). Without a standby, recovery waits several seconds for Ray to
-restart the actor.
+waits to be elected (`actors/broker/supervision/succession.py`). Without a standby, recovery waits several seconds for
+Ray to restart the actor.
 
     without `store.url`   a standby runs on the same machine if `ray.spares` is above 0, and takes over the same port
     with `store.url`      a standby runs on each of up to two other machines

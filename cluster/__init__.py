@@ -58,6 +58,8 @@ Libraries that may use sockets, files or an event loop:
 Used throughout:
 
     errors             the exceptions for expected failures
+    quota              each user's share of a common pool
+    failure_policy     decides whether a failed delivery is the item's fault or the destination's
     helpers/           time, text, files and YAML
 """
 

@@ -1,4 +1,4 @@
-"""The data model and semantics of FIWARE NGSI-v2, without input or output. `actors/services/ngsi/` serves them over HTTP.
+"""The data model and semantics of FIWARE NGSI-v2, without I/O. `actors/services/ngsi/` serves them over HTTP.
 
 errors         the error responses of the API
 syntax         identifiers, dates, services and service paths

@@ -1,8 +1,8 @@
 """An in-memory model of a connection point's session store, for single-process clusters.
 
 Writes are queued until the cluster's driver calls `sync`, and queued writes are lost in a crash. The tests of the real
-SQLite store (`actors/broker/storage/session_store.py`) compare it with this model. `connection_point/journal.py` describes
-each kind of write.
+SQLite store (`actors/broker/storage/session_store.py`) compare it with this model. `connection_point/journal.py`
+describes each kind of write.
 """
 
 from collections import deque

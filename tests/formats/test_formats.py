@@ -10,12 +10,12 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from packaging.version import Version
-
 from actors.process.release import RELEASE
 from actors.storage import session_store, store
 from actors.storage.database import StoreError
 from actors.web.history import index
+from packaging.version import Version
+
 from autoscaler.inputs import recording
 from cluster.output import manifest
 from cluster.output.errors import OutputError

@@ -2,7 +2,7 @@
 
 The coordinator watches `tokens.keys` and `hook.ca` in the users that are in force, and on its own machine the server
 certificates and `web.ca`. A lockout at a client port is reported by the connection point that serves the port
-(`actors/broker/listener/certificate_files.py`). A file of a server that does not run locks nobody out, and is only a warning.
+(`listener/certificate_files.py`). A file of a server that does not run locks nobody out, and is only a warning.
 """
 
 import contextlib

@@ -54,7 +54,7 @@ class DurableConnection(sqlite3.Connection):
 
 
 class _Database(DurableConnection):
-    """A connection that postpones its checkpoints while a backup copies the file (`actors/tools/backup/databases.py`)."""
+    """A connection that postpones its checkpoints while a backup copies the file (`tools/backup/databases.py`)."""
 
     marker: Path
     _next_check_s = 0.0

@@ -1,4 +1,4 @@
-"""Reads and writes the records that name the owner of data. `actors/broker/startup/owners.py` decides who may be the owner."""
+"""Reads and writes the records that name the owner of data. `startup/owners.py` decides who may be the owner."""
 
 import contextlib
 from pathlib import Path

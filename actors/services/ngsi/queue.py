@@ -1,7 +1,7 @@
 """Delivers the notifications of one endpoint from a durable session: at least once, and in order for each entity.
 
 Each queue has its own session, task and connections, and the policy `drop_oldest`. A dead endpoint therefore delays
-neither updates nor other endpoints. `actors/services/sinks/consumer.py` retries, and defines what each kind of error means.
+neither updates nor other endpoints. `sinks/consumer.py` retries, and defines what each kind of error means.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Entry point of the web process that `child.py` starts: `python -m actors.services.web DESCRIPTOR`, with JSON on stdin."""
+"""Entry point of the process that `child.py` starts: `python -m actors.services.web DESCRIPTOR`, with JSON on stdin."""
 
 import asyncio
 import os

@@ -2,7 +2,7 @@
 
 `kittiwake reload` and the SIGHUP handler both call `reload_file`, which validates everything before it sends the
 changes to the coordinator. The coordinator validates them again, stores them, and sends them to the connection points.
-The process that runs the web server follows the coordinator, and the sinks follow `actors/services/sinks/supervisor.py`.
+The process that runs the web server follows the coordinator, and the sinks follow `services/sinks/supervisor.py`.
 """
 
 import asyncio

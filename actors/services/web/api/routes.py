@@ -221,7 +221,7 @@ async def _preflight(method: str, _: web.Request) -> web.Response:
 
 
 async def _allow_origin(request: web.Request, response: web.StreamResponse) -> None:
-    """Let the calling site read the response. `actors/services/web/guard.py` has refused the sites outside `web.names`."""
+    """Let the calling site read the response. `web/guard.py` has refused the sites outside `web.names`."""
     if origin := request.headers.get("Origin"):
         response.headers["Access-Control-Allow-Origin"] = origin
         response.headers["Vary"] = "Origin"

@@ -32,7 +32,10 @@ def test_a_slice_starts_without_unused_modules_and_can_still_load_them():
 
 @pytest.mark.full
 def test_the_launcher_loads_neither_the_data_path_nor_the_uplink():
-    modules = "actors.tools.commands.broker, actors.launch, actors.broker.edge.site, actors.tools.lifecycle.reloading, actors.services.web.child"
+    modules = (
+        "actors.tools.commands.broker, actors.launch, actors.broker.edge.site, actors.tools.lifecycle.reloading, "
+        "actors.services.web.child"
+    )
     program = f"import sys, {modules}; print({{'numpy', 'actors.broker.uplink.gateway'}} & sys.modules.keys())"
     assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60) == "set()\n"
 
