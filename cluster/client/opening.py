@@ -2,7 +2,6 @@
 
 import functools
 import inspect
-import sys
 from collections.abc import Callable, Coroutine, Generator
 from types import CoroutineType
 from typing import Any
@@ -50,9 +49,6 @@ def opening[**P, StreamT: Stream](method: Callable[P, Coroutine[Any, Any, Stream
     def wrapper(*arguments: P.args, **keywords: P.kwargs) -> Opening[StreamT]:
         return Opening(method(*arguments, **keywords))
 
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(wrapper)
-    else:  # in Python 3.11, the flag does not change how a function runs
-        wrapper.__code__ = wrapper.__code__.replace(co_flags=wrapper.__code__.co_flags | inspect.CO_COROUTINE)
+    inspect.markcoroutinefunction(wrapper)
     functools.update_wrapper(wrapper, method)
     return wrapper
