@@ -163,7 +163,9 @@ def check_deliveries(rows: Arrived, client: int, expected: Expected, first: int,
     row = np.repeat(np.arange(len(rows.number)), rows.counts)
     offset = np.arange(len(row)) - np.repeat(np.cumsum(rows.counts) - rows.counts, rows.counts)
     same = ~differs[row]
-    unlike = rows.ids[same] != expected.ids[expected.starts[cell[row[same]]] + offset[same]]
+    starts, ends = expected.starts[cell], expected.starts[cell + 1]
+    places = starts[row][same] + offset[same]
+    unlike = rows.ids[same] != expected.ids[places]
     differs[row[same][unlike]] = True
     missing = missing_of(times, client, expected, first)
     doubled = len(rows.number) - int(np.count_nonzero(times))
@@ -171,7 +173,7 @@ def check_deliveries(rows: Arrived, client: int, expected: Expected, first: int,
     begins = np.cumsum(rows.counts) - rows.counts
     for place in np.flatnonzero(differs)[:EXAMPLES].tolist():
         ids = rows.ids[begins[place] : begins[place] + rows.counts[place]].tolist()
-        wanted_ids = expected.ids[expected.starts[cell[place]] : expected.starts[cell[place] + 1]].tolist()
+        wanted_ids = expected.ids[starts[place] : ends[place]].tolist()
         number, time = int(rows.number[place]), rows.time[place]
         verdict.note(f"client {client} got publication {number} at {time:.6f} for {ids}, expected {wanted_ids}")
     for number in missing[:EXAMPLES].tolist():

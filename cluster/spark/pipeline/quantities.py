@@ -35,7 +35,8 @@ def quantities(rows: pa.Table, state: State, table: TableSettings) -> Iterator[t
             if name in CLOCKS and name not in table.columns and not state.is_released:
                 # A row with both `station` and `device` is from a payload preset, which uses this value as its time.
                 is_reading &= ~(_has(stored.get("station", []), indexes) & _has(stored.get("device", []), indexes))
-            is_reading[is_single[indexes]] = named[indexes[is_single[indexes]]] == name  # only its named quantity
+            has_single, is_named = is_single[indexes], named[indexes] == name
+            is_reading[has_single] = is_named[has_single]  # such a row has only its named quantity
             if name in state.corrected and BATCH in rows.column_names:
                 # Skip the raw value in the batches in which a derived column replaces it: [start, stop, ...].
                 batches = np.asarray(rows[BATCH].fill_null(0))[indexes]
@@ -58,7 +59,9 @@ def _named_quantities(stored: Stored, attribute: str, count: int) -> tuple[np.nd
     for name in stored.keys() & set(named) if attribute in stored else ():
         for indexes, values in stored[name]:
             is_flag = np.asarray(pc.is_in(values.cast(pa.string()), pa.array(["true", "false"])))
-            is_single[indexes[(named[indexes] == name) & ~is_flag]] = True
+            is_named = named[indexes] == name
+            having = indexes[is_named & ~is_flag]
+            is_single[having] = True
     return named, is_single
 
 

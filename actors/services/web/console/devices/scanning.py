@@ -131,7 +131,8 @@ def _newest_fixes(
     # A position is not newer than its arrival, so a device's last row usually rules out all its others.
     read(last := located[_last_of_each_pair(devices[located], np.zeros_like(located))])
     accepted_s = rows["time_accepted"].view(pa.int64()).to_numpy()[located] / 1e6
-    read(np.setdiff1d(located[accepted_s + 1 >= newest_s[devices[located]]], last))
+    may_be_newer = accepted_s + 1 >= newest_s[devices[located]]
+    read(np.setdiff1d(located[may_be_newer], last))
     return {row: fix for fix, row in newest.values()}
 
 
