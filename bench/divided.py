@@ -24,6 +24,7 @@ from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.common.process import processor_s
+from bench.sweep.clients import SweepError
 from bench.sweep.processes import HOST, TIMEOUT_S, Processes
 from bench.sweep.runner import pace, slow_environment
 from cluster import connect
@@ -153,9 +154,11 @@ def main() -> int:
     options = parser.parse_args()
     if "SLOW_TIME_FILE" not in os.environ:
         with tempfile.TemporaryDirectory() as folder:
-            return subprocess.run(
-                [sys.executable, *sys.orig_argv[1:]], env=os.environ | slow_environment(Path(folder))
-            ).returncode
+            try:
+                variables = os.environ | slow_environment(Path(folder))
+            except SweepError as error:
+                sys.exit(f"bench.divided: {error}")
+            return subprocess.run([sys.executable, *sys.orig_argv[1:]], env=variables).returncode
     measurements: dict[str, object] = {"keys": options.keys, "factor": options.factor}
     baseline = 0.0
     for size in map(int, options.sizes.split(",")):

@@ -20,10 +20,9 @@ FACTOR_MIN, FACTOR_MAX = 1.0, 40.0
 
 def environment(folder: Path, cores: int) -> dict[str, str]:
     """Return the variables of a process that runs on a new slowed clock, and starts a cluster on it."""
-    variables = slow_environment(folder)
+    variables = slow_environment(folder, SLOW_TIME_RAY="1")
     return variables | {
         "SLOW_TIME_LIBRARY": variables["LD_PRELOAD"],
-        "SLOW_TIME_RAY": "1",
         "SLOW_TIME_COST": str(COST),
         "SLOW_TIME_SYNC_NS": str(SYNC_NS),
         "SLOW_TIME_CORES": str(cores),

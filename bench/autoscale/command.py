@@ -37,6 +37,7 @@ from bench.common.brokers import THIS_CHECKOUT
 from bench.common.printing import exit_status
 from bench.machines.site import NODE_CPUS
 from bench.overload.mqtt.case import LIGHT_DEVICES
+from bench.sweep.clients import SweepError
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -73,7 +74,10 @@ def run_once(case: Case, parent: Path) -> dict[str, Any]:
     (folder / "case.json").write_bytes(msgspec.json.encode(case))
     print(f"{folder}: {case}", file=sys.stderr)
     with tempfile.TemporaryDirectory() as clocks:
-        variables = os.environ | clock.environment(Path(clocks), case.cores if case.hosts == 1 else NODE_CPUS)
+        try:
+            variables = os.environ | clock.environment(Path(clocks), case.cores if case.hosts == 1 else NODE_CPUS)
+        except SweepError as error:
+            sys.exit(f"bench.autoscale: {error}")
         command = [sys.executable, "-m", "bench.autoscale.trial", str(folder)]
         subprocess.run(command, env=variables, cwd=THIS_CHECKOUT, check=True)
     result: dict[str, Any] = json.loads((folder / "result.json").read_text())

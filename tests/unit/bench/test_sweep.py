@@ -1,12 +1,14 @@
 """The capacity sweep: its notation, its check of deliveries, its arithmetic, and a small run of each method."""
 
 import json
+import re
 import subprocess
 import sys
 
 import pytest
 from msgspec.structs import replace
 
+from bench.sweep import runner
 from bench.sweep.__main__ import main, options_of
 from bench.sweep.clients import FRAME, Clients, Load, SweepError
 from bench.sweep.consumers import check_streams
@@ -203,6 +205,32 @@ needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="the sweep need
 def test_slowed_time_stretches_timeouts_and_the_work_of_other_threads(tmp_path):
     took_s = subprocess.check_output([sys.executable, "-c", BUSY_THREAD], env=slow_environment(tmp_path))
     assert float(took_s) > 0.28  # a lower bound, which a busy machine cannot break
+
+
+@pytest.mark.full
+@needs_linux
+def test_slowed_time_covers_the_waits_of_a_ray_actor(tmp_path):
+    assert slow_environment(tmp_path, SLOW_TIME_RAY="1")["SLOW_TIME_RAY"] == "1"
+
+
+@pytest.mark.full
+@needs_linux
+@pytest.mark.parametrize(
+    ("missing", "fault"),
+    [
+        ("sem_timedwait|sem_clockwait", "threading.Event ends early"),
+        ("pthread_cond_timedwait", "the wait for the GIL spins"),
+        ("poll", "a socket's timeout ends early"),
+        ("epoll_pwait", "uvloop is not paced"),
+    ],
+)
+def test_a_wait_that_slowed_time_does_not_cover_is_refused(missing, fault, tmp_path, monkeypatch):
+    source = tmp_path / "incomplete.c"
+    source.write_text(re.sub(rf"(?m)^int ({missing})\(", r"int unused_\1(", runner.SLOW_TIME.read_text()))
+    monkeypatch.setattr(runner, "SLOW_TIME", source)
+    for _ in range(2):  # the library of the first attempt must not pass as checked
+        with pytest.raises(SweepError, match=fault):
+            slow_environment(tmp_path)
 
 
 @pytest.mark.slow
