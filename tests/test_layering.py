@@ -57,6 +57,7 @@ ACTORS_UPWARD_IMPORTS = {
 EDGES = (
     "cluster.helpers.files",
     "cluster.helpers.resources",
+    "cluster.helpers.tls",
     "cluster.client",
     "cluster.public",
     "cluster.sdk",

@@ -8,13 +8,13 @@ import ssl
 from weakref import WeakValueDictionary
 
 from cluster.errors import ConfigError
+from cluster.helpers.tls import client_context
 from cluster.wire.codec import ALPN
 
 FilePath = str | os.PathLike[str]
 _UNKNOWN_AUTHORITY = (18, 19, 20, 21)
 _OTHER_NAME = (62, 64)
-_NOT_STRICT = range(78, 94)
-"""OpenSSL's error codes (X509_V_ERR_...) for certificates that fail only strict X.509 verification."""
+"""OpenSSL's error codes (X509_V_ERR_...) for a certificate that does not have the expected name."""
 _contexts: WeakValueDictionary[object, ssl.SSLContext] = WeakValueDictionary()
 """A cache of TLS contexts, by file names and modification times. Loading the system's CAs takes 31 ms and 830 kB."""
 
@@ -57,7 +57,7 @@ class Tls:
 
     def _made(self) -> ssl.SSLContext:
         try:
-            context = ssl.create_default_context(cafile=self._ca)
+            context = client_context(cafile=self._ca)
         except (ssl.SSLError, OSError) as error:
             raise ConfigError(f"{self._ca}: no certificates of authorities in PEM form{_why(error)}") from error
         context.set_alpn_protocols([ALPN])
@@ -83,11 +83,6 @@ def refused(error: ssl.SSLError, address: str) -> TlsError:
         hint = "; `ca` names the file of an authority that is to be trusted"
     elif error.verify_code in _OTHER_NAME:
         hint = "; `server_name` sets the name that the certificate must have"
-    elif error.verify_code in _NOT_STRICT:
-        hint = (
-            "; Python 3.13 and later check certificates strictly: an authority needs the extension "
-            "keyUsage=critical,keyCertSign, and `kittiwake tls new` makes certificates that pass"
-        )
     return TlsError(f"the certificate of {address} is refused: {error.verify_message.rstrip('.')}{hint}")
 
 

@@ -108,8 +108,8 @@ class MqttListener(ListeningPort, frozen=True):
     client_certificates: With `optional`, a certificate issued by `tls.client_ca` can replace the password. With
     `required`, a client needs such a certificate and also logs in. With `identity`, a client needs such a certificate,
     and its common name replaces the user name and password.
-    ciphers: An OpenSSL cipher list for TLS 1.2, such as `DEFAULT`, for old devices. null uses Python's list, which
-    in most builds has only ciphers with forward secrecy.
+    ciphers: An OpenSSL cipher list for TLS 1.2, such as `ECDHE+AESGCM`, which requires forward secrecy. null uses
+    OpenSSL's default list, which prefers forward secrecy, and also admits old devices that lack it.
     """
 
     port: Annotated[int, Meta(ge=1, le=65535)] = 1883

@@ -23,6 +23,7 @@ from cluster.client.tls import TlsError, refused
 from cluster.config import Config, TlsFiles
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.loopback import is_loopback
+from cluster.helpers.tls import client_context
 from cluster.users.names import INTERNAL_USER
 from cluster.users.secrets import internal_secret
 from cluster.wire.codec import ALPN
@@ -184,12 +185,11 @@ async def _open_tls(
     certificates = _own_certificates(files.certificate)
     names = []
     if config.web.ca is not None:
-        context = ssl.create_default_context(cafile=config.web.ca)
+        context = client_context(cafile=config.web.ca)
         # We connect by IP address, which a public CA's certificate does not list, so verify its DNS name.
         names = [name.replace("*", "web") for one in certificates for name in hosts_of(one)[:1]]
     elif certificates:
-        context = ssl.create_default_context(cadata=b"".join(certificates))
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        context = client_context(cadata=b"".join(certificates))
         context.check_hostname = False
     else:
         raise TlsError(f"client_port.tls: {files.certificate} cannot be read, or has no certificate in PEM form")

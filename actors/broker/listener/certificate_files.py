@@ -17,6 +17,7 @@ from actors.broker.listener.der import Certificate, blocks_in
 from actors.broker.listener.tls_contexts import TlsContexts
 from cluster.config import ListeningPort, MqttListener, TlsFiles
 from cluster.errors import ConfigError
+from cluster.helpers.tls import use_usual_ciphers
 from cluster.messages import TrustChanged
 from cluster.wire.codec import ALPN
 
@@ -38,7 +39,7 @@ Stamps = tuple[tuple[int, int, int], ...]  # each file's time of change (also of
 class TlsOptions(NamedTuple):
     requires_certificate: bool = False
     ciphers: str | None = None
-    """An OpenSSL cipher list, or None for Python's default."""
+    """An OpenSSL cipher list, or None for OpenSSL's default."""
 
     @classmethod
     def of(cls, port: ListeningPort) -> TlsOptions:
@@ -198,7 +199,9 @@ def _read_context(files: TlsFiles, setting: str, options: TlsOptions) -> tuple[s
         context.verify_mode = ssl.CERT_REQUIRED if options.requires_certificate else ssl.CERT_OPTIONAL
     if files.client_crl is not None:
         _load_revocations(context, files.client_crl, setting)
-    if options.ciphers is not None:
+    if options.ciphers is None:
+        use_usual_ciphers(context)
+    else:
         try:
             context.set_ciphers(options.ciphers)
         except (ssl.SSLError, ValueError) as error:

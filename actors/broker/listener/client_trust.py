@@ -4,7 +4,6 @@ OpenSSL checks a client's certificate only in the handshake. `Gate.current` chec
 """
 
 import math
-import ssl
 import time
 from hashlib import sha256
 from pathlib import Path
@@ -67,8 +66,8 @@ def certificate_of(tls: Any, setting: str) -> ClientCertificate | None:
     """Return the certificate that the client of an `ssl.SSLObject` has presented to the port with this setting."""
     if tls is None or (der := tls.getpeercert(binary_form=True)) is None:
         return None
-    verified = tls._sslobj.get_verified_chain() or ()  # the method is public from Python 3.13 on
-    chain = [Certificate.of(ssl.PEM_cert_to_DER_cert(one.public_bytes())) for one in verified] or [Certificate.of(der)]
+    verified = tls.get_verified_chain()
+    chain = list(map(Certificate.of, verified or [der]))
     # OpenSSL checks only the client's own certificate, because otherwise every authority would need a list.
     ids = tuple(_digest(one.issuer) + one.serial for one in chain[:-1] or chain)
     root = _authority_id(chain[-1]) if verified else b""

@@ -21,6 +21,7 @@ import msgspec
 from actors.broker.process.priority import give_way
 from actors.broker.process.tasks import Tasks
 from cluster.helpers.resources import usable_cores, usable_memory
+from cluster.helpers.tls import client_context
 from cluster.messages import Authenticated
 from cluster.users.directory import ANSWER_BYTES, DirectoryAnswer, Hook, certificates_in, read_answer
 from cluster.users.gate import DirectoryCheck, LoginRequest
@@ -123,7 +124,7 @@ async def ask_directory(hook: Hook, request: LoginRequest) -> DirectoryAnswer:
 def _context(ca: str | None) -> ssl.SSLContext:
     """Return a TLS context that trusts the certificates in `ca`, or with None the system's. Raises ValueError."""
     if ca is None:
-        return ssl.create_default_context()
+        return client_context()
     if not (certificates := certificates_in(ca)):
         raise ValueError("hook.ca has no certificate")
-    return ssl.create_default_context(cadata=certificates)
+    return client_context(cadata=certificates)

@@ -19,6 +19,8 @@ import httptools
 from multidict import CIMultiDict
 from yarl import URL
 
+from cluster.helpers.tls import client_context
+
 IDLE_S = 15.0
 """How long an unused connection stays open."""
 BODY_BYTES = 4096
@@ -155,7 +157,7 @@ def _system_tls() -> ssl.SSLContext:
         return _default_context()
 
 
-_default_context = cache(ssl.create_default_context)
+_default_context = cache(client_context)
 
 
 def _login(header: str, url: URL) -> dict[str, str]:

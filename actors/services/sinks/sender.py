@@ -6,7 +6,6 @@ import errno
 import ipaddress
 import re
 import socket
-import ssl
 import time
 from collections.abc import Collection, Mapping, Sequence
 from email.utils import mktime_tz, parsedate_tz
@@ -29,6 +28,7 @@ from actors.services.sinks.consumer import (
 from actors.services.sinks.http_pool import HttpPool, Response, UnansweredError
 from actors.services.sinks.urls import REFUSED_NETWORKS, Network, is_refused, without_url
 from cluster.config.sinks import REFUSING_STATUSES, UNAVAILABLE_STATUSES, UNCLEAR_STATUSES
+from cluster.helpers.tls import client_context
 
 TIMEOUT_S = 15.0
 NEXT_ADDRESS_S = 0.25
@@ -79,7 +79,7 @@ class WebhookSender:
         self._timeout_s = timeout_s
         self._refused = refused
         self._resolver = resolver
-        self._pool = HttpPool(self._connect, None if ca is None else ssl.create_default_context(cafile=ca), proxy)
+        self._pool = HttpPool(self._connect, None if ca is None else client_context(cafile=ca), proxy)
 
     async def _connect(self, host: str, port: int) -> socket.socket:
         try:

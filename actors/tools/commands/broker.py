@@ -237,11 +237,6 @@ def access_warnings(config: Config) -> list[str]:
     else:
         plain = [f"{join_address(port.host, port.port)} ({key})" for key, port in public.items() if port.tls is None]
         lines += [f"passwords and messages cross the network without TLS at {', '.join(plain)}"] if plain else []
-    lines += [
-        f"listener {one.label} accepts the TLS ciphers {one.ciphers}, which may lack forward secrecy"
-        for one in config.mqtt_listeners.values()
-        if one.ciphers is not None
-    ]
     if is_local_only and in_container():
         step = "see kittiwake tls new HOST" if config.client_port.tls is None else "set client_port.host"
         limit = f"{host} is unreachable from outside this container, unless it uses the host's network"

@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-import ssl
 
 import pytest
 
@@ -58,14 +57,16 @@ async def test_a_silent_address_of_a_name_does_not_hide_the_others(secure, tmp_p
 
 
 @conversation
-async def test_an_authority_that_strict_checks_refuse_gets_a_hint(tmp_path):
+async def test_an_authority_without_a_key_usage_is_trusted(tmp_path):
     authority = Authority(tmp_path, key_usage=False)
     server = await asyncio.get_running_loop().create_server(
         asyncio.Protocol, "127.0.0.1", 0, ssl=authority.server("127.0.0.1")
     )
-    tls = Tls(authority.file)
-    tls.context().verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on
-    with pytest.raises(TlsError, match=r"key usage.*Python 3\.13.*keyCertSign"):
-        await TcpConnector("127.0.0.1", server.sockets[0].getsockname()[1], tls)(asyncio.Protocol)
+    port = server.sockets[0].getsockname()[1]
+    transport = await TcpConnector("127.0.0.1", port, Tls(authority.file))(asyncio.Protocol)
+    assert transport.get_extra_info("peercert")["subjectAltName"] == (("IP Address", "127.0.0.1"),)
+    transport.abort()
+    with pytest.raises(TlsError, match="unable to get local issuer"):
+        await TcpConnector("127.0.0.1", port, Tls(Authority(tmp_path, "other").file))(asyncio.Protocol)
     server.close()
     await asyncio.sleep(0.01)

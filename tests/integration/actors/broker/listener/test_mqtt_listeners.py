@@ -57,18 +57,19 @@ async def test_plain_tls_and_web_socket_clients_hear_each_other(tmp_path: Path) 
         assert not await is_admitted(web, tls=trusting(one))
 
 
+@pytest.mark.parametrize("cipher", ["AES128-SHA256", "AES128-SHA", "AES256-GCM-SHA384", "ECDHE-RSA-AES128-SHA"])
 @conversation
-async def test_the_setting_ciphers_decides_on_a_device_without_forward_secrecy(tmp_path: Path) -> None:
+async def test_an_old_device_connects_unless_the_setting_ciphers_excludes_it(tmp_path: Path, cipher: str) -> None:
     made = new_certificates([LOOPBACK], use_rsa=True)
     (tmp_path / "both.pem").write_bytes(made.server + made.key)
     files = TlsFiles(certificate=str(tmp_path / "both.pem"), key=str(tmp_path / "both.pem"))
     device = ssl.create_default_context(cadata=made.authority.decode())
     device.maximum_version = ssl.TLSVersion.TLSv1_2
-    device.set_ciphers("AES128-SHA256")
+    device.set_ciphers(cipher)
     strict, lenient = free_ports(2)
     listeners = [
-        MqttListener(port=strict, tls=files, ciphers="ECDHE"),
-        MqttListener(port=lenient, tls=files, ciphers="DEFAULT"),
+        MqttListener(port=strict, tls=files, ciphers="ECDHE+AESGCM:ECDHE+CHACHA20"),
+        MqttListener(port=lenient, tls=files),
     ]
     async with serving(MqttSettings(listeners=listeners)):
         assert [await is_admitted(port, tls=device) for port in (strict, lenient)] == [False, True]
@@ -156,7 +157,6 @@ def test_unsafe_listeners_need_a_setting_and_are_named_at_startup(tmp_path: Path
     (tmp_path / "users.yaml").touch()
     assert access_warnings(config) == [
         "passwords and messages cross the network without TLS at *:1883 (mqtt.listeners[0])",
-        "listener old accepts the TLS ciphers DEFAULT, which may lack forward secrecy",
     ]
     assert mqtt_line([], config)[1] == "MQTT clients connect to mqtts://127.0.0.1:8883 (listener old)"
 
