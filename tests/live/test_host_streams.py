@@ -155,7 +155,7 @@ def test_a_replay_publishes_everything(account, fault):
 
 @pytest.mark.parametrize(
     "words",
-    ["up", "edge", "web", "ngsi", "link", "pipeline run", "demo --config site.yaml", "analyse series --follow --to o"],
+    ["up", "edge", "web", "ngsi", "link", "pipeline run", "demo --config site.yaml", "analyse topk --follow --to o"],
 )
 def test_a_failed_start_exits_although_its_message_is_not_read(account, words):
     site = Site(account, no_such_setting=1)

@@ -10,8 +10,9 @@ from pyspark.sql import SparkSession
 from pyspark.sql import functions as F
 
 from cluster.payloads.reading_time import reading_time_s
+from cluster.readings.limits import Limit, Limits
 from cluster.spark import number, text
-from cluster.spark.jobs import running, series, tables
+from cluster.spark.jobs import exceedances, running, series, tables
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import ReadingColumns, Times, readings
 from tests.spark import made
@@ -126,19 +127,26 @@ def city() -> list[dict[str, Any]]:
 @pytest.mark.slow
 def test_clocks_that_are_ahead_do_not_silence_the_others(spark: SparkSession, tmp_path: Path) -> None:
     out = write(tmp_path / "out", city(), rows_each=250)
-    options = JobOptions(columns=ReadingColumns(timezone="Europe/Berlin"), interval_s=600)
-    log = plain(out, maxFilesPerTrigger="1").follow(spark, running.columns_of("series"))
-    queries = running.start("series", log, options, tmp_path / "followed", trigger_s=None)
+    limits = Limits(limits=(Limit(name="any", set="A", quantity="no2", averaging="hour", value=1),))
+    options = JobOptions(columns=ReadingColumns(timezone="Europe/Berlin"), limits=limits)
+    log = plain(out, maxFilesPerTrigger="1").follow(spark, running.columns_of("exceedances"))
     seen: dict[str, running.Progress] = {}
-    running.follow(queries, seen.update, lambda: False)
-    assert [(one.late, one.times.ahead, one.times.publications) for one in list(seen.values())[:2]] == [(0, 1, 692)] * 2
-    hours, whole_days = (tables.read(tmp_path / "followed", which) for which in (series.HOURS, series.DAYS))
-    assert hours is not None
-    assert whole_days is not None
-    days = {(row["station"], row["day"]): row for row in whole_days.to_pylist()}
+    running.follow(running.start("exceedances", log, options, tmp_path, trigger_s=None), seen.update, lambda: False)
+    assert [(one.late, one.times.ahead, one.times.publications) for one in seen.values()] == [(0, 1, 692)]
+    hours = tables.read(tmp_path, exceedances.EXCEEDANCES).to_pylist()
+    for name in range(1, 6):
+        assert [row["mean"] for row in hours if row["station"] == str(name)] == [10.0 * name] * 23
+
+
+@pytest.mark.slow
+def test_a_day_of_23_hours_is_covered(spark: SparkSession, tmp_path: Path) -> None:
+    options = JobOptions(columns=ReadingColumns(timezone="Europe/Berlin"), interval_s=600)
+    running.run_batch("series", plain(write(tmp_path / "out", city())).read(spark), options, tmp_path)
+    hours, whole_days = (tables.read(tmp_path, which).to_pylist() for which in (series.HOURS, series.DAYS))
+    days = {(row["station"], row["day"]): row for row in whole_days}
     for name in range(1, 6):
         row = days[str(name), date(2026, 3, 29)]
         assert (row["quantity"], row["mean"], row["readings"], row["coverage"]) == ("no2", 10.0 * name, 138, 1.0)
-        own = [row for row in hours.to_pylist() if row["station"] == str(name)]
+        own = [row for row in hours if row["station"] == str(name)]
         assert [(row["mean"], row["readings"], row["coverage"]) for row in own] == [(10.0 * name, 6, 1.0)] * 23
     assert len(days) == 7

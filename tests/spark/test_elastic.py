@@ -12,9 +12,7 @@ from pyspark.sql.streaming import StreamingQuery
 
 from cluster import Client, connect
 from cluster.config import ClientPort, Config, Layers, OutputSettings
-from cluster.spark import offsets
-from cluster.spark.jobs import running
-from cluster.spark.jobs.options import JobOptions
+from cluster.spark import frames, offsets
 from tests.support.brokers.shells import PATIENT, Sockets
 
 PUBLISHERS = 4
@@ -76,9 +74,9 @@ def test_the_cluster_changes_its_size_while_a_query_follows(spark: SparkSession,
     feed = Feed()
 
     def follow() -> StreamingQuery:
-        frame = running.Input(path=str(out)).follow(spark, running.columns_of("store"))
-        (query,) = running.start("store", frame, JobOptions(), lake, trigger_s=0.5)
-        return query
+        frame = frames.follow(spark, str(out), columns=["publisher", "sequence", "epoch", "slot", "offset"])
+        writer = frame.writeStream.option("checkpointLocation", str(tmp_path / "checkpoint"))
+        return writer.trigger(processingTime="500 milliseconds").start(str(lake), format="parquet")
 
     async def story() -> StreamingQuery:
         cluster = Sockets(config, tmp_path)
@@ -119,9 +117,7 @@ def test_the_cluster_changes_its_size_while_a_query_follows(spark: SparkSession,
     query.stop()
     rows = [
         (row["publisher"], row["sequence"], row["epoch"], row["slot"], row["offset"])
-        for row in spark.read.parquet(str(lake / "store"))
-        .select("publisher", "sequence", "epoch", "slot", "offset")
-        .collect()
+        for row in spark.read.parquet(str(lake)).collect()
     ]
     assert {row[3] for row in rows} == {0, 1}
     assert len({row[2] for row in rows}) >= 4, "there were changes of view between the rows"

@@ -1,21 +1,18 @@
 """Compares each Spark job with plain Python, and streaming with batch runs. Replayed batches must be idempotent."""
 
-import os
 from collections import Counter, defaultdict
 from datetime import UTC, date, datetime, timedelta
 from itertools import combinations, groupby
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
-import pyarrow as pa
 import pytest
 from pyspark.sql import SparkSession
 
 from cluster.errors import SparkError
 from cluster.readings.limits import Limit
-from cluster.spark.jobs import delay, exceedances, interest, running, series, store, tables, topk
+from cluster.spark.jobs import delay, exceedances, interest, running, series, tables, topk
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import ReadingColumns, readings
 from tests.spark import made
@@ -33,7 +30,7 @@ def log(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def done(spark: SparkSession, log: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Run every job except `store` in batch mode, and return the results folder."""
+    """Run every job in batch mode, and return the results folder."""
     folder = tmp_path_factory.mktemp("done")
     source = plain(log)
     for name in ("series", "exceedances", "topk", "interest", "delay"):
@@ -350,78 +347,6 @@ def test_a_stream_and_a_finished_run_do_not_mix(spark: SparkSession, log: Path, 
         running.run_batch("delay", source.read(spark), OPTIONS, followed)
     with pytest.raises(SparkError, match="without a stream checkpoint"):
         running.start("topk", source.follow(spark), OPTIONS, done, trigger_s=None)
-
-
-def stored(spark: SparkSession, folder: Path) -> Counter[tuple[int, int, date, str]]:
-    frame = spark.read.parquet(str(folder / "store")).select("slot", "offset", "day", "station")
-    return Counter(tuple(row) for row in frame.collect())  # type: ignore[misc]
-
-
-def log_rows() -> Counter[tuple[int, int, date, str]]:
-    return Counter((place % 2, place // 2, local_day(one.hour), one.station) for place, one in enumerate(CITY))
-
-
-def test_store_has_each_row_once_also_when_batches_come_again(spark: SparkSession, tmp_path: Path) -> None:
-    out, folder = tmp_path / "out", tmp_path / "lake"
-    made.write(out, ROWS[:400])
-    assert follow(spark, "store", out, folder) == 1
-    # A late reading, of a day that is stored already, and the rest.
-    made.write(out, ROWS[400:])
-    forget_last_batch(folder / "_checkpoints" / "store")
-    follow(spark, "store", out, folder)
-    assert stored(spark, folder) == log_rows()
-    names = {each.name for each in (folder / "store").rglob("*") if each.is_file() and "crc" not in each.name}
-    assert all(name.startswith("batch-") for name in names), names
-    row = spark.read.parquet(str(folder / "store")).where("slot = 0 and offset = 0").first()
-    assert row is not None
-    assert (row["value"], row["quantity"], row["lat"], row["strings"]["station"]) == (
-        CITY[0].value,
-        CITY[0].quantity,
-        made.STATIONS[CITY[0].station][0],
-        CITY[0].station,
-    )
-
-
-def test_a_delta_table_has_each_row_once_also_when_batches_come_again(
-    spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    from deltalake import DeltaTable, QueryBuilder
-
-    out, folder = tmp_path / "out", tmp_path / "lake"
-    options = msgspec.structs.replace(OPTIONS, delta=True)
-    synced = set()
-    real = os.fsync
-    monkeypatch.setattr(os, "fsync", lambda file: (synced.add(os.readlink(f"/proc/self/fd/{file}")), real(file)))
-    made.write(out, ROWS[:400])
-    follow(spark, "store", out, folder, options)
-    there = {str(each) for each in (folder / "store_delta").rglob("*") if each.suffix != ".tmp"}
-    assert there <= synced, "what was confirmed is on disk"
-    version = DeltaTable(str(folder / "store_delta")).version()
-    forget_last_batch(folder / "_checkpoints" / "store_delta")
-    made.write(out, ROWS[400:])
-    follow(spark, "store", out, folder, options)
-    assert DeltaTable(str(folder / "store_delta")).version() == version + 1, "a batch was committed twice"
-    # In deltalake 1.7 to_pyarrow_table warns, and older versions cannot choose an engine. A query works in all.
-    query = QueryBuilder().register("stored", DeltaTable(str(folder / "store_delta")))
-    found = pa.table(query.execute('select slot, "offset", day, station from stored'))
-    assert Counter(tuple(row.values()) for row in found.to_pylist()) == log_rows()
-
-
-def test_a_delta_table_merges_its_small_files(tmp_path: Path) -> None:
-    from deltalake import DeltaTable
-
-    def append(batch: int) -> None:
-        rows = pa.table({"day": [date(2017, 1, 1)] * 2, "station": ["a", "b c"], "offset": [batch] * 2})
-        store.append_to_delta(SimpleNamespace(toArrow=lambda: rows), batch, tmp_path)
-
-    append(0)
-    place = tmp_path / "store_delta"
-    DeltaTable(place).alter.set_table_properties({store.RETENTION: "interval 0 hours"})
-    for batch in (*range(1, 2 * store.MERGED_BATCHES), 2 * store.MERGED_BATCHES - 1):
-        append(batch)
-    assert len(DeltaTable(place).file_uris()) == 2
-    assert len(list(place.glob("day=*/*/*.parquet"))) <= 2 * (store.MERGED_BATCHES + 2)
-    assert sorted(pa.table(DeltaTable(place).scan())["offset"].to_pylist()) == sorted([*range(16)] * 2)
 
 
 def test_topk_takes_a_late_reading_and_minds_no_batch_twice(spark: SparkSession, tmp_path: Path) -> None:

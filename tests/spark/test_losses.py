@@ -6,7 +6,7 @@ import pytest
 from pyspark.sql import SparkSession
 
 from cluster.errors import ConfigError, SparkError
-from cluster.spark.jobs import running, series, tables
+from cluster.spark.jobs import delay, running, series, tables
 from cluster.spark.jobs.options import JobOptions, folder_of
 from tests.support.output.rows import append, expire, make_row, readings
 
@@ -33,8 +33,8 @@ def test_a_job_that_retention_has_overtaken_resumes(spark: SparkSession, tmp_pat
     log, folder = tmp_path / "log", tmp_path / "to"
 
     def run(**options: str) -> None:
-        rows = running.Input(path=str(log), options=options).follow(spark, running.columns_of("store"))
-        running.follow(running.start("store", rows, JobOptions(), folder, trigger_s=None), id, bool)
+        rows = running.Input(path=str(log), options=options).follow(spark, running.columns_of("delay"))
+        running.follow(running.start("delay", rows, JobOptions(), folder, trigger_s=None), id, bool)
 
     append(log, 0, readings(0, 10))
     run()
@@ -43,9 +43,6 @@ def test_a_job_that_retention_has_overtaken_resumes(spark: SparkSession, tmp_pat
     expire(log, 0, 20)
     with pytest.raises(SparkError, match="--skip-lost"):
         run()
-    assert running.overtaken(running.Input(path=str(log)), "store", folder) == 10
+    assert running.overtaken(running.Input(path=str(log)), "delay", folder) == 10
     run(failOnDataLoss="false")
-    assert sorted(row.offset for row in spark.read.parquet(str(folder / "store")).collect()) == [
-        *range(10),
-        *range(20, 30),
-    ]
+    assert sum(tables.read(folder, delay.MINUTES)["publications"].to_pylist()) == 20

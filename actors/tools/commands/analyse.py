@@ -40,12 +40,6 @@ _CLEAR_LINE = "\r\x1b[K"
 TERMINAL_S, LOG_S = 0.5, 10.0
 """Seconds between progress updates on a terminal, and in a log."""
 
-SUPERSEDED = {
-    "store": "each batch adds a file per station; `kittiwake pipeline` keeps a typed table in few files",
-    "series": "readings later than --watermark are left out; `kittiwake pipeline` corrects the past with them",
-}
-"""What the jobs that the pipeline replaces print when they start with --follow."""
-
 limits_option = click.option(
     "--limits",
     "limits_path",
@@ -68,8 +62,8 @@ margin_option = click.option(
 def analyse() -> None:
     """Analyse a cluster's matched output with an embedded Spark. No separate Spark or Java installation is needed.
 
-    Each job reads the --input folder and writes Parquet tables to the --to folder. With --follow it keeps the tables up
-    to date until Ctrl-C, and the next run resumes where it stopped.
+    Each job reads the --input folder and writes Parquet tables to the --to folder. A job with --follow keeps the tables
+    up to date until Ctrl-C, and the next run resumes where it stopped.
 
     \b
     kittiwake analyse series --input OUT --to results --stamps start
@@ -79,30 +73,17 @@ def analyse() -> None:
     """
 
 
-@analyse.command(short_help="Load everything into a table by day and station.")
-@input_options
-@follow_options
-@reading_options
-@click.option("--delta", is_flag=True, help="Write a Delta Lake table, store_delta, instead.")
-def store(delta: bool, **given: Any) -> None:
-    """Load the output into a table organised by day and station, each row exactly once.
-
-    A late reading is stored under the day on which it was measured. The next run resumes where the last one stopped.
-    Each batch adds a file per station: for a live stream, use `kittiwake pipeline`.
-    """
-    given["until_caught_up"] = not given["follow"]
-    _run("store", given, delta=delta)
-
-
 @analyse.command(short_help="Mean, maximum, 95th percentile and coverage.")
 @input_options
-@follow_options
 @reading_options
 @click.option(
     "--interval", type=Duration(), default="1h", show_default=True, help="Expected time between readings, for coverage."
 )
 def series(interval: int, **given: Any) -> None:
-    """Aggregate the readings of each station and quantity by hour (series_hours) and by day (series_days)."""
+    """Aggregate the readings of each station and quantity by hour (series_hours) and by day (series_days).
+
+    To keep such aggregates up to date, use `kittiwake pipeline`.
+    """
     _run("series", given, interval_s=float(interval))
 
 
@@ -245,18 +226,21 @@ def make_report(source: Input, folder: Path, options: JobOptions, title: str | N
 
 def _run(name: str, given: dict[str, Any], **job_settings: Any) -> None:
     """Run a job. Each step removes the command-line options that it uses from `given`, so that none is overlooked."""
-    if given["follow"]:
+    # A job that cannot run as a stream lacks these options.
+    endless, until_caught_up = given.pop("follow", False), given.pop("until_caught_up", False)
+    trigger, batch_rows = given.pop("trigger", None), given.pop("batch_rows", None)
+    if "watermark" in given:
+        job_settings["watermark_s"] = given.pop("watermark")
+    if endless:
         guard_streams()
     with _analytics():
         from cluster.spark.jobs import running
         from cluster.spark.jobs.options import JobOptions, folder_of
 
-        endless, until_caught_up, trigger = (given.pop(key) for key in ("follow", "until_caught_up", "trigger"))
         if endless and until_caught_up:
             raise click.UsageError("--follow and --until-caught-up exclude each other")
         streaming = endless or until_caught_up
-        batch_rows, watermark = given.pop("batch_rows"), given.pop("watermark")
-        options = JobOptions(columns=columns_of(given), watermark_s=watermark, **job_settings).check()
+        options = JobOptions(columns=columns_of(given), **job_settings).check()
         folder, memory = folder_of(given.pop("folder")), given.pop("memory")
         source = input_of(given, batch_rows if streaming else None)
         # Open the input before Spark's slow start, so that a missing or damaged log is reported at once.
@@ -264,8 +248,6 @@ def _run(name: str, given: dict[str, Any], **job_settings: Any) -> None:
         assert not given, f"unused options: {sorted(given)}"
         if streaming and "failOnDataLoss" in source.options and (missed := running.overtaken(source, name, folder)):
             click.echo(f"{name}: skipping {plural(missed, 'row')} that retention has deleted", err=True)
-        if endless and name in SUPERSEDED:
-            click.echo(f"{name}: {SUPERSEDED[name]}", err=True)
         if streaming:
             _run_stream(name, source, options, folder, memory, trigger_s=float(trigger) if endless else None)
         else:
@@ -290,7 +272,7 @@ def _run_stream(
         running.follow(running.start(name, log, options, folder, trigger_s=trigger_s), look, stopped)
         times = max((one.times for one in seen.values()), key=lambda one: one.publications)
         notes = times.words(options.columns)
-    _show_notes(name, folder, notes)
+    _show_notes(name, notes)
     click.echo(f"{name}: {show.last}" if show.last else f"{name}: nothing new", err=True)
     # A signal is the normal end of --follow, but leaves --until-caught-up incomplete.
     if stopped() and trigger_s is None:
@@ -308,15 +290,13 @@ def _run_batch(name: str, source: Input, options: JobOptions, folder: Path, memo
         with running.watched(spark, show):
             read = partial(source.read, spark, running.columns_of(name))
             written = source.replanning(lambda: running.run_batch(name, read(), options, folder, notes.append))
-    _show_notes(name, folder, notes)
+    _show_notes(name, notes)
     for path in written:
         click.echo(str(path))
 
 
-def _show_notes(name: str, folder: Path, notes: list[str]) -> None:
-    from cluster.spark.jobs.running import JOBS
-
-    for note in [*notes, *(JOBS[name].left_out(folder) if name == "series" else ())]:
+def _show_notes(name: str, notes: list[str]) -> None:
+    for note in notes:
         click.echo(f"{name}: {note}", err=True)
 
 

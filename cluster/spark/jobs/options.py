@@ -39,8 +39,6 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
     """How many seconds before and after a cluster resize the `delay` job uses as a latency baseline."""
     operations: tuple[tuple[str, tuple[int, ...]], ...] | None = None
     """The name and the epochs of each scaling operation, as listed by `kittiwake transitions --json`."""
-    delta: bool = False
-    """Whether `store` writes a Delta Lake table instead of plain Parquet."""
     noun: tuple[str, str] = ("station", "stations")
     """The report's word for a station, in the singular and the plural."""
 

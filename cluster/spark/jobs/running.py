@@ -20,7 +20,7 @@ from pyspark.sql.streaming.query import StreamingQuery
 from cluster.errors import SparkError
 from cluster.output.reader import open_log
 from cluster.spark import frames, offsets
-from cluster.spark.jobs import delay, exceedances, interest, series, store, tables, topk
+from cluster.spark.jobs import delay, exceedances, interest, series, tables, topk
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import TIMES, Times, count_times
 from cluster.spark.jobs.tables import Stream
@@ -31,7 +31,6 @@ from cluster.spark.storage import spark_path
 Show = Callable[[str], None]
 
 JOBS: dict[str, ModuleType] = {
-    "store": store,
     "series": series,
     "exceedances": exceedances,
     "topk": topk,
@@ -101,7 +100,7 @@ class Progress:
 def run_batch(name: str, log: DataFrame, options: JobOptions, folder: Path, say: Show | None = None) -> list[Path]:
     """Compute a job's tables, write them into a folder, and return their paths.
 
-    `say` is called with each warning about unusable time attributes. Raises SparkError or pyspark's errors.
+    `say` is called with each warning about unusable times and values. Raises SparkError or pyspark's errors.
     """
     written = [tables.write(result, folder) for result in JOBS[name].batch(log, options)]
     if name == "interest" and interest.write_summary(folder, options) is not None:
@@ -109,6 +108,9 @@ def run_batch(name: str, log: DataFrame, options: JobOptions, folder: Path, say:
     log.sparkSession.catalog.clearCache()
     if say is not None and name in BY_TIME:
         for words in count_times(log, options.columns).words(options.columns):
+            say(words)
+    if say is not None and name == "series":
+        for words in series.left_out(folder):
             say(words)
     return written
 
@@ -173,7 +175,7 @@ def behind(source: Input, progress: Progress) -> int | None:
 def overtaken(source: Input, name: str, folder: Path) -> int:
     """Return the number of rows that retention has deleted before one of a job's streams had read them."""
     slots, missed = open_log(source.path).slots(), 0
-    for saved in (folder / tables.CHECKPOINTS).glob(f"{name.removesuffix('s')}*/offsets"):
+    for saved in (folder / tables.CHECKPOINTS).glob(f"{name}*/offsets"):
         done = [int(one.name) for one in saved.with_name("commits").glob("[0-9]*")]
         if done:  # the last line of Spark's file holds the source's position
             read = offsets.from_json(json.loads((saved / str(max(done))).read_bytes().splitlines()[-1]))

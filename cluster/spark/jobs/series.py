@@ -16,11 +16,10 @@ from cluster.spark.attributes import flag, number
 from cluster.spark.filters import is_result
 from cluster.spark.jobs import tables
 from cluster.spark.jobs.averages import hours_of
-from cluster.spark.jobs.closing import closing
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import COLUMNS as READING_COLUMNS
-from cluster.spark.jobs.readings import MAPS, ReadingColumns, followed, quantities, readings
-from cluster.spark.jobs.tables import FinishedTable, Stream, Table
+from cluster.spark.jobs.readings import MAPS, ReadingColumns, quantities, readings
+from cluster.spark.jobs.tables import FinishedTable, Table
 
 COLUMNS = (*READING_COLUMNS, "flags")
 HOUR_S = 3_600
@@ -72,16 +71,6 @@ def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
         FinishedTable(HOURS, hourly(found, options.interval_s)),
         FinishedTable(DAYS, daily(found, options.interval_s, options.columns.timezone)),
         FinishedTable(VALUES, values(log, options.columns)),
-    ]
-
-
-def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
-    """Return streams that update the hourly and daily tables. Late readings are dropped and counted."""
-    found = followed(log, options.columns)
-    return [
-        Stream(HOURS, hourly(closing(found, "moment", options), options.interval_s)),
-        Stream(DAYS, daily(closing(found, "local", options), options.interval_s, options.columns.timezone)),
-        Stream(VALUES, values(log, options.columns)),
     ]
 
 

@@ -162,7 +162,8 @@ def test_durations(text: str, seconds: int) -> None:
     [
         (["topk", "--window", "5"], "'5' is not a positive duration"),
         (["topk", "--window", "0s"], "'0s' is not a positive duration"),
-        (["series", "--follow", "--until-caught-up"], "exclude each other"),
+        (["topk", "--follow", "--until-caught-up"], "exclude each other"),
+        (["series", "--follow"], "No such option"),
         (["series", "--format", "parquet", "--filter", "no2 > 1"], "--filter needs"),
         (["series", "--filter", "no2 >"], "position"),
         (["exceedances", "--limits", "/nowhere.yaml"], "No such file"),

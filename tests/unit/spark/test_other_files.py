@@ -8,11 +8,10 @@ from unittest.mock import MagicMock
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from deltalake import DeltaTable
 
 from cluster.errors import SparkError
 from cluster.output.disk import LocalDisk
-from cluster.spark.jobs import store, tables
+from cluster.spark.jobs import tables
 from cluster.spark.pipeline.columns import FIXED
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.files import DataFile
@@ -56,24 +55,6 @@ def test_a_rebuild_and_the_vacuum_delete_only_the_tables_files(tmp_path):
     table.reset(FIXED, STATE)
     table.vacuum()
     assert [path for path in others + own if path.exists()] == others
-
-
-def test_the_store_job_vacuums_only_its_files(tmp_path):
-    rows = MagicMock(toArrow=lambda: pa.table({"day": ["1"], "station": ["a"], "value": [1]}))
-    store.append_to_delta(rows, 0, tmp_path)
-    others = [old_file(tmp_path / store.DELTA.name / name) for name in OTHERS]
-    (written,) = tmp_path.glob("*/day=1/station=a/*")
-    own = old_file(written.with_name(written.name.replace("part-0", "part-9")))
-    store.append_to_delta(rows, store.MERGED_BATCHES - 1, tmp_path)
-    assert [path for path in (*others, own) if path.exists()] == others
-
-
-def test_the_store_job_corrects_a_retention_that_deltalake_would_ignore(tmp_path):
-    rows = MagicMock(toArrow=lambda: pa.table({"day": ["1"], "station": ["a"], "value": [1]}))
-    store.append_to_delta(rows, 0, tmp_path)
-    DeltaTable(path := tmp_path / store.DELTA.name).alter.set_table_properties({store.RETENTION: "90 days"})
-    store.append_to_delta(rows, store.MERGED_BATCHES - 1, tmp_path)
-    assert DeltaTable(path).metadata().configuration[store.RETENTION] == "interval 7776000 seconds"
 
 
 @pytest.mark.parametrize("name", [*OTHERS, ""])
