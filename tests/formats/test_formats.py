@@ -6,7 +6,6 @@ import sqlite3
 import subprocess
 import sys
 import zlib
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -21,9 +20,7 @@ from cluster.output import manifest
 from cluster.output.errors import OutputError
 from cluster.users.document import User, decode
 from tests.formats import schemas
-from tests.support.releases import NEWEST, RELEASES
-
-ROOT = Path(__file__).parents[2]
+from tests.support.releases import NEWEST, RELEASES, check_out
 
 
 def newer(number):
@@ -151,18 +148,11 @@ for opens, path in ((CoordinatorStore, sys.argv[1]), (lambda one: session_store.
 """
 
 
-def extract(release, tmp_path):
-    if not (ROOT / ".git").exists() or (ROOT / ".git/shallow").exists():
-        pytest.skip("needs the commits of earlier releases: clone the whole history")
-    archive = subprocess.check_output(["git", "archive", release.partition("-")[0], "actors", "cluster"], cwd=ROOT)
-    subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive, check=True)
-
-
 @pytest.mark.full
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_released_version_refuses_current_files(tmp_path, release):
     """It opens a file only if the file's format has not changed since."""
-    extract(release, tmp_path)
+    check_out(release.partition("-")[0], tmp_path, ("actors", "cluster"))
     paths = schemas.create_databases(tmp_path / "data")[:2]
     before = {path: (user_version(path), path.read_bytes()) for path in paths}
     command = [sys.executable, "-c", OPEN_IN_A_RELEASE, *paths]

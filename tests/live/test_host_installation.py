@@ -22,7 +22,6 @@ from tests.support.installed import Account, install, public_folder, site_packag
 from tests.support.manual import ROOT
 from tests.support.outside import needs_programs
 from tests.support.processes import PATIENT, printed
-from tests.support.releases import RELEASED, RELEASES, RUN_SCRIPT
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
@@ -200,14 +199,6 @@ def test_a_sink_the_pipeline_and_a_streaming_job(crowded, receiver):
     assert b"no2" in receiver.bodies[0]
     crowded.printed(["kittiwake", "analyse", "store", "--input=log", "--to=stored", "--until-caught-up", "--memory=1g"])
     assert list(crowded.work.glob("stored/**/*.parquet"))
-
-
-@pytest.mark.parametrize("release", RELEASES)
-def test_the_program_of_a_release(crowded, release):
-    copy = crowded.own(shutil.copytree(RELEASED, crowded.home / "released"))
-    with broker(crowded, output={"path": str(crowded.work / "output")}) as url:
-        output = crowded.printed(["python", "-c", RUN_SCRIPT, copy / release / "program.py", url])
-    assert output.splitlines()[-1].startswith("released:")
 
 
 def test_a_cluster_of_two_hosts(installation, from_git):

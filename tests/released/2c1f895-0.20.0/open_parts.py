@@ -8,8 +8,6 @@ PostgreSQL's programs, that part is skipped, and the last line reports it.
 The mutes end after a year. From then on they must be gone, and the held alarm must be sent without `alarm unmute`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json
@@ -96,7 +94,7 @@ def paged(endpoint: Endpoint) -> dict[str, list[str]]:
 
 
 class Reader(previous.Reader):
-    """Takes out of a cluster what `Work` in make_data.py has left in it."""
+    """Takes out of a cluster the work that the release has left in it."""
 
     async def filters(self) -> Document:
         await publish_samples(self.broker, len(SAMPLES))

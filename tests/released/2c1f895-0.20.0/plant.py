@@ -1,7 +1,5 @@
 """What the scripts of this folder share. Importing it also makes the shared modules of the earlier releases importable."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -6,8 +6,6 @@
 PostgreSQL's programs, that part is skipped, and the last line reports it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gzip
@@ -38,7 +36,7 @@ async def count_of(reader: Any, reason: str) -> int:
 
 
 class Reader(previous.Reader):
-    """Takes out of a cluster what `fill` in make_data.py has left in it."""
+    """Takes out of a cluster the work that the release has left in it."""
 
     async def reports(self) -> Document:
         async with self.resumed("reports") as stream:

@@ -1,7 +1,5 @@
 """What the scripts of this folder share. Importing it also makes `depot` of 7c282db and `support` of bed5258 importable."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,8 +22,6 @@ class Report:
     options: dict[str, int] | None = None
 
 
-REPORTS = [Report("a", [], [[1], []], {}), Report("b", ["hot"], [], {"speed": 80}), Report("c")]
-"""Their empty lists and dicts differ from the defaults, so only `kittiwake.empty` can restore them."""
 
 
 def config(name: str) -> str:

@@ -1,7 +1,5 @@
 """What the scripts of this folder share. Importing it also makes `pier` of f96277a3 and `support` of bed5258 importable."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

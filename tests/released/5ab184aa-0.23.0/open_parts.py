@@ -3,8 +3,6 @@
     uv run python open_parts.py [crashed]
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

@@ -1,9 +1,9 @@
-"""Write the files in `data/`.
+"""Write the files in `data/`. This is the template for the next release: never run it in this folder again.
 
-    uv run python make_data.py [crashed] [postgres]       in a checkout of 661587ec
+    uv run python make_data.py [crashed] [postgres]       in a checkout of the release that is recorded
 
 Two clusters of two workers do the same work, one with a data directory and one with PostgreSQL. Each has taken over the
-output of a former cluster with a longer retention. The work has two runs: a checkpoint writes the first into the
+output of a former cluster with a longer retention. The work has two runs: the second start writes the first into the
 sessions' tables, and the second is only in their log when all processes are killed (SIGKILL). The expected results are
 those that a copy gives now. Before they are written, they are compared with what the manual promises for this work.
 
@@ -11,28 +11,71 @@ Two kinds of values are replaced, without changing a format: the machine and the
 time until which the retention of each cluster applies, so that its week never ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gzip
 import json
+import os
 import re
 import shutil
+import signal
+import subprocess
 import sys
+import tarfile
 from pathlib import Path
 
 sys.dont_write_bytecode = True
 
-from dock import CONDITIONS, DATA, PREVIOUS, SUBSCRIBERS, Harbour, config, depot, dock, set_users, subscriber, trips  # noqa: E402
+from dock import CONDITIONS, DATA, SUBSCRIBERS, Harbour, config, depot, dock, set_users, subscriber, trips  # noqa: E402
 from open_parts import previous  # noqa: E402
 from support import Postgres, equal, scratch, take, write  # noqa: E402
 
 from kittiwake import Client, KittiwakeError  # noqa: E402
+from kittiwake.actors.broker.process.process_table import with_descendants  # noqa: E402
 
-sys.modules["open_parts"] = previous  # the earlier script imports its own neighbour of that name
-before = depot.script(PREVIOUS / "make_data.py")
 FAR_S = 4_102_444_800  # the year 2100
+FOREVER = {"durable": True, "expires": 2**31 - 1}
+"""A session whose data are opened years later must not have expired."""
+
+
+def kill(process: subprocess.Popen[bytes]) -> None:
+    """End `kittiwake up` and its descendants. All are stopped first, so that none notices the end of another."""
+    family = with_descendants([process.pid])
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for pid in family:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+    process.wait()
+
+
+def check_clean(name: str, content: bytes, folder: Path) -> None:
+    for local in (folder.parent.name, str(Path.cwd()), sys.prefix, str(Path.home()) + "/", "PRIVATE KEY"):
+        assert local.encode() not in content and local.encode().hex().encode() not in content, f"{name} has {local}"
+
+
+def without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    return member.replace(uid=0, gid=0, uname="", gname="")
+
+
+def pack(name: str, folder: Path) -> None:
+    """Write an archive, without what is specific to this machine, and with fakes for the secrets that a start generates."""
+    for path in sorted(folder.rglob("*")):
+        if path.name == "run.json":
+            document = json.loads(path.read_text(encoding="utf-8").replace(f"{path.parents[1]}/", ""))
+            write(path, json.dumps(document | {"secret": "0" * len(document["secret"])}))
+        elif path.name == "console.key":
+            write(path, "not-a-real-key")
+        elif path.name.startswith("boot-"):  # so it opens as after a power failure, also before this machine restarts
+            path.write_text(re.sub(r"\w", "0", path.read_text(encoding="ascii")), encoding="ascii")
+        elif path.name.startswith("written-"):  # the same: the name ends with a checksum of the boot id
+            path.rename(path.with_name(re.sub(r"\d+$", "1", path.name)))
+        elif path.is_socket():
+            path.unlink()
+    for path in filter(Path.is_file, folder.rglob("*")):
+        check_clean(str(path), path.read_bytes(), folder)
+    with tarfile.open(DATA / f"{name}.tar.gz", "w:gz", compresslevel=9) as packed:
+        for path in sorted(folder.iterdir()):
+            packed.add(path, path.name, filter=without_owner)
 
 
 async def former_cluster(folder: Path) -> None:
@@ -53,7 +96,7 @@ async def publish(broker: Harbour, vans: set[str], orders: range) -> None:
 
 
 def refusing(broker: Harbour) -> Client:
-    return broker.connect("boss", "refusing", at=1, manual_ack=True, reconnect=False, **before.FOREVER)
+    return broker.connect("boss", "refusing", at=1, manual_ack=True, reconnect=False, **FOREVER)
 
 
 async def first_run(broker: Harbour) -> None:
@@ -62,7 +105,7 @@ async def first_run(broker: Harbour) -> None:
     await broker.command("condition", "define", "defined", f"exists van then when in_zone(lat, lon, @{file}) lasting 1h ended_for 1h per van at time")  # fmt: skip
     file.unlink()
     for at, (name, text) in enumerate({"results": 'condition in ("configured", "defined")', "unread": "exists order"}.items()):
-        async with broker.connect("boss", name, at=at, **before.FOREVER) as client:
+        async with broker.connect("boss", name, at=at, **FOREVER) as client:
             await client.subscribe(f"{text} or exists end", keep=True)
     for name, (_, topic, qos, _) in SUBSCRIBERS.items():
         device = await subscriber(broker, name)
@@ -102,10 +145,9 @@ async def work(folder: Path, store: str = "") -> None:
     await set_users(broker, config("users.yaml"))
     async with broker.serving("up"):
         await first_run(broker)
-    await broker.command("store", "checkpoint")
     async with broker.serving("up") as up:
         device = await second_run(broker, worker := await refusing(broker))
-        before.kill(up)
+        kill(up)
     with contextlib.suppress(KittiwakeError):
         await worker.close()
     device._writer.close()
@@ -119,7 +161,7 @@ async def work(folder: Path, store: str = "") -> None:
 
 def crashed(folder: Path) -> None:
     asyncio.run(work(folder))
-    before.pack("crashed", folder)
+    pack("crashed", folder)
 
 
 def postgres(folder: Path) -> None:
@@ -128,9 +170,9 @@ def postgres(folder: Path) -> None:
         server.sql("update kittiwake_released.documents set content = 'not-a-real-key' where name = 'console.key'")
         # Without the lines that only newer versions of psql know, and without the server's build.
         dump = re.sub(r"(?m)^(\\(un)?restrict|-- Dumped) .*\n", "", server.dump()).encode()
-    before.check_clean("the dump", dump, folder)
+    check_clean("the dump", dump, folder)
     (DATA / "postgres.sql.gz").write_bytes(gzip.compress(dump, 9, mtime=0))
-    before.pack("postgres", folder)
+    pack("postgres", folder)
 
 
 def main() -> None:

@@ -6,8 +6,6 @@ The results do not depend on the date: the rules use the readings' own time, the
 and the former cluster's retention applies until 2100.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

@@ -1,7 +1,5 @@
 """What the scripts of this folder share. Importing it also makes `slipway` of 8fa761ec and `support` of bed5258 importable."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

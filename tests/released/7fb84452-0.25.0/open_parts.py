@@ -6,8 +6,6 @@ The owners' records name another machine and other paths. So the cluster starts 
 has written the output.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import sys
@@ -24,7 +22,7 @@ previous = depot.script(PREVIOUS / "open_parts.py")
 
 
 class Reader(previous.Reader):
-    """Takes out of a cluster what `fill` in make_data.py has left in it."""
+    """Takes out of a cluster the work that the release has left in it."""
 
     async def wills(self) -> list[str]:
         async with self.resumed("wills") as stream:

@@ -3,8 +3,6 @@
     uv run python open_parts.py [recorded]
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

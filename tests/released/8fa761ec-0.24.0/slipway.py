@@ -1,7 +1,5 @@
 """What the scripts of this folder share. Importing it also makes `jetty` of 5ab184aa and `support` of bed5258 importable."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

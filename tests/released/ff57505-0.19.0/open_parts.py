@@ -6,8 +6,6 @@
 PostgreSQL's programs, that part is skipped, and the last line reports it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import sys
@@ -40,7 +38,7 @@ async def roam(broker: depot.Depot, steps: range, per_connection: int) -> None:
 
 
 class Reader(previous.Reader):
-    """Takes out of a cluster what `fill` in make_data.py has left in it."""
+    """Takes out of a cluster the work that the release has left in it."""
 
     async def steps(self) -> Document:
         await roam(self.broker, range(STEPS, LAST_STEP + 1), 2)

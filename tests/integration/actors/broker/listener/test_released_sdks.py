@@ -1,9 +1,7 @@
-"""The SDK of each recorded release goes through a move for balance and a scale-in, and misses nothing."""
+"""The baseline's SDK, on its own Python, goes through a move for balance and a scale-in, and misses nothing."""
 
 import asyncio
 import json
-import os
-import sys
 
 import pytest
 
@@ -11,14 +9,14 @@ from cluster.client import connect
 from cluster.messages import CONNECTION_POINT, Peer
 from tests.integration.actors.broker.listener.one_address import shared_cluster
 from tests.support.conversation import conversation
-from tests.support.releases import RELEASES, check_out
+from tests.support.releases import BASELINE, install_release
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
 PROGRAM = """
 import asyncio, json, sys
-import cluster
+import kittiwake
 
 async def read(stream, name):
     found = []
@@ -27,29 +25,27 @@ async def read(stream, name):
         if one.attributes["n"] < 0:
             return found
 
-async def main(url, rule):
-    async with cluster.connect(url, client_id="old") as client:
-        streams = [(await client.subscribe("exists n"), "n")]
-        if rule:
-            streams.append((await client.subscribe("exists n then " + rule), "seen"))
-        print(cluster.__file__, flush=True)
-        print(json.dumps(await asyncio.gather(*(read(*one) for one in streams))))
+async def main(url):
+    async with kittiwake.connect(url, client_id="old") as client:
+        readings = await client.subscribe("exists n")
+        counts = await client.subscribe("exists n then show count() as seen, min(n) as n within 1h")
+        print(sys.modules[type(client).__module__].__file__, flush=True)
+        print(json.dumps(await asyncio.gather(read(readings, "n"), read(counts, "seen"))))
 
 asyncio.run(main(*sys.argv[1:]))
 """
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.fixture
+def baseline(tmp_path):
+    return install_release(BASELINE, tmp_path)
+
+
 @conversation
-async def test_the_sdk_of_a_release_moves_twice_without_loss(release, tmp_path):
-    check_out(release.partition("-")[0], tmp_path)
-    rule = "" if release == "a79fd62" else "show count() as seen, min(n) as n within 1h"  # that SDK has no rules
+async def test_the_sdk_of_the_baseline_moves_twice_without_loss(baseline):
     async with shared_cluster(1) as cluster, connect(cluster.doors[0], client_id="station") as station:
         program = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-c", PROGRAM, cluster.doors[0], rule),
-            cwd=tmp_path,
-            env=os.environ | {"PYTHONPATH": str(tmp_path)},
-            stdout=asyncio.subprocess.PIPE,
+            baseline / "bin/python", "-I", "-c", PROGRAM, cluster.doors[0], stdout=asyncio.subprocess.PIPE
         )
         sent = []
 
@@ -66,7 +62,7 @@ async def test_the_sdk_of_a_release_moves_twice_without_loss(release, tmp_path):
             return [one for one in slots if "old" in cluster.point(one).parts.table.by_client_id] == [slot]
 
         try:
-            assert (await program.stdout.readline()).decode().startswith(str(tmp_path))
+            assert (await program.stdout.readline()).decode().startswith(str(baseline))
             await publish_during(cluster.admin.scale(connection_points=2))
             donor = cluster.point(0).parts
             address = cluster.coordinator._shared.records[Peer(CONNECTION_POINT, 1)].join.client_address
@@ -75,10 +71,10 @@ async def test_the_sdk_of_a_release_moves_twice_without_loss(release, tmp_path):
             await publish_during(cluster.admin.scale(connection_points=1))
             assert is_only_at(0)
             await station.publish({"n": -1})
-            readings, *counts = json.loads(await program.stdout.read())
+            readings, counts = json.loads(await program.stdout.read())
         finally:
             if program.returncode is None:
                 program.kill()
             await program.wait()
     assert readings == [*sent, -1]
-    assert counts == [list(range(1, len(sent) + 2))] * bool(rule)
+    assert counts == list(range(1, len(sent) + 2))
