@@ -30,7 +30,7 @@ class Chunk(NamedTuple):
 
     @property
     def path(self) -> str:
-        """The test file, the prefix of the previous release's files, or the simulator's module without a suffix."""
+        """The test file, the prefix of the baseline's files, or the simulator's module without a suffix."""
         words = self.command.split()
         return words[-1] if self.is_pytest or self.is_previous else words[0].replace(".", "/")
 
@@ -55,7 +55,7 @@ class Chunk(NamedTuple):
 TEST_PARTS = {
     "machines": "tests/live/test_machines",
     "starts": "tests/live/test_ready.py",
-    "releases": "tests/live/test_releases.py",
+    "releases": "tests/live/test_releases",
     "python": "tests/deployment/test_newest_python.py",
     "deployment": "tests/deployment/",
     "spark": "tests/spark/",
@@ -99,7 +99,7 @@ def seed_chunks(first: int) -> list[Chunk]:
 
 
 def previous_chunks() -> list[Chunk]:
-    """Return the chunks with the previous release's tests."""
+    """Return the chunks with the baseline's tests."""
     return [Chunk(f"{PREVIOUS} {prefix}") for prefix in CASES]
 
 

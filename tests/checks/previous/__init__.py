@@ -1,1 +1,1 @@
-"""Runs the tests of an earlier release against this source. docs/internals/releasing.md describes the check."""
+"""Runs the baseline's tests against this source. docs/internals/releasing.md describes the check."""

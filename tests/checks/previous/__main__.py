@@ -1,7 +1,8 @@
-"""Exports the earlier release's tests to a temporary folder beside this source, and runs the public ones."""
+"""Exports the baseline's tests to a temporary folder beside this source, and runs the public ones."""
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -13,26 +14,38 @@ from pathlib import Path
 import click
 
 from tests.checks.previous.public import Code
-from tests.checks.previous.release import CASES, COMMIT, MOVED, chunk_of
+from tests.checks.previous.release import CASES, MOVED, REMOVED, chunk_of
 from tests.support.manual import ROOT
+from tests.support.releases import BASELINE, changelog_since_baseline
 
 HERE = Path(__file__).parent
 CURRENT = ("actors", "autoscaler", "bench", "cluster", "configs", "pyproject.toml")
-"""What is taken from this checkout. The manual is the earlier release's, because the tests run its examples."""
+"""What is taken from this checkout. The manual is the baseline's, because the tests run its examples."""
+KINDS = ("corrected", "reworded", "upgraded")
+"""The reasons for which a test of the baseline may fail."""
 
 
 def export(folder: Path) -> None:
     archive = subprocess.run(
-        ["git", "archive", COMMIT, *(f":!{one}" for one in CURRENT)], cwd=ROOT, capture_output=True
+        ["git", "archive", BASELINE, *(f":!{one}" for one in CURRENT)], cwd=ROOT, capture_output=True
     )
     if archive.returncode:
         raise click.ClickException(
-            f"git cannot export {COMMIT}, whose tests this check runs: {archive.stderr.decode().strip()}\n"
+            f"git cannot export {BASELINE}, whose tests this check runs: {archive.stderr.decode().strip()}\n"
             "In a shallow clone, run `git fetch --unshallow`. Without a clone, make one with the whole history."
         )
     subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
     for name in CURRENT:
         (folder / name).symlink_to(ROOT / name)
+
+
+def follow_moves(folder: Path) -> None:
+    """Give the moved modules their new names in the exported tests: in imports, attributes and strings alike."""
+    # The lookbehind spares the tests' own packages, such as `tests.unit.actors.web`, which keep their places.
+    old_names = re.compile(rf"(?:(?<![\w.])|(?<=\bkittiwake\.)|(?<=\\0))({'|'.join(map(re.escape, MOVED))})\b")
+    for path in folder.glob("tests/**/*.py") if MOVED else ():
+        text = path.read_text(encoding="utf-8")
+        path.write_text(old_names.sub(lambda old: MOVED[old[1]], text), encoding="utf-8")
 
 
 def update_helpers(folder: Path) -> None:
@@ -45,6 +58,11 @@ def update_helpers(folder: Path) -> None:
 def expected_failures() -> dict[str, str]:
     """Return the kind and the reason of each expected failure, by its test."""
     kinds = tomllib.loads((HERE / "expected_failures.toml").read_text(encoding="utf-8"))
+    if unknown := kinds.keys() - KINDS:
+        raise click.ClickException(f"expected_failures.toml: {min(unknown)} is not one of {', '.join(KINDS)}")
+    for change in kinds.get("upgraded", ()):
+        if change["step"] not in changelog_since_baseline():
+            raise click.ClickException(f"expected_failures.toml: the changelog has no upgrade step {change['step']!r}")
     return {
         test: f"{kind}: {change['reason']}"
         for kind, changes in kinds.items()
@@ -55,7 +73,7 @@ def expected_failures() -> dict[str, str]:
 
 def run(folder: Path, tests: list[str], failures: dict[str, str], cases: int | None, options: list[str]) -> int:
     """Run these test functions of the folder, and return pytest's exit status."""
-    selection = {"tests": tests, "expected_failures": failures, "cases": cases, "moved": MOVED}
+    selection = {"tests": tests, "expected_failures": failures, "cases": cases, "removed": REMOVED}
     (folder / "selection.json").write_text(json.dumps(selection))
     shutil.copy(HERE / "plugin.py", folder / "selection_plugin.py")
     files = dict.fromkeys(test.partition("::")[0] for test in tests)
@@ -83,11 +101,13 @@ def main(prefix: str, options: tuple[str, ...]) -> None:
         wanted = list(filter(is_wanted, code.tests))
         tests = list(filter(code.is_public, wanted))
         if not tests:
-            raise click.ClickException(f"{COMMIT} has no public test that begins with {prefix}")
-        click.echo(f"{len(tests)} of {len(wanted)} test functions of {COMMIT} use only public interfaces.")
-        update_helpers(folder)  # after the selection, which must depend only on the commit
+            raise click.ClickException(f"{BASELINE} has no public test that begins with {prefix}")
+        click.echo(f"{len(tests)} of {len(wanted)} test functions of {BASELINE} use only public interfaces.")
+        # Both come after the selection, which must depend only on the commit.
+        follow_moves(folder)
+        update_helpers(folder)
         failures = {test: reason for test, reason in expected_failures().items() if is_wanted(test)}
-        cases = None if options else CASES.get(prefix)
+        cases = None if set(options) - {"--collect-only"} else CASES.get(prefix)
         sys.exit(run(folder, tests, failures, cases, ["-n0", "--strict-skips", *options]))
 
 

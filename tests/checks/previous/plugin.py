@@ -1,23 +1,46 @@
 """A pytest plugin that runs exactly the tests of `selection.json`, and expects the failures that it lists.
 
-It runs among the earlier release's tests, so it cannot import the current ones.
+It runs among the baseline's tests, so it cannot import the current ones.
 """
 
+import importlib
 import json
-import pkgutil
+import sqlite3
+import sys
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 SELECTION = json.loads(Path("selection.json").read_text())
+TESTS = Path("tests").resolve()
 problems = []
 """How the collected tests differ from the selection. They are reported at the end, so that the tests still run."""
 
 
-def pytest_sessionstart():
-    for old, new in SELECTION["moved"].items():
-        module, _, name = old.rpartition(".")
-        setattr(pkgutil.resolve_name(module), name, pkgutil.resolve_name(new))
+class SelfClosing(sqlite3.Connection):
+    """Closes without a ResourceWarning when it is collected, as all connections did on the baseline's Python."""
+
+    def __del__(self):
+        self.close()
+
+
+def connect(*arguments, connect=sqlite3.connect, **options):
+    """Open a database. Only a test may leave its connection open: a leak of the product still fails."""
+    if sys._getframe(1).f_code.co_filename.startswith(str(TESTS)):
+        options = {"factory": SelfClosing, "check_same_thread": False} | options  # any thread may collect it
+    return connect(*arguments, **options)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_load_initial_conftests():
+    sqlite3.connect = connect
+    result = yield  # the root's conftest.py prepares the environment, before anything else imports the product
+    for path in SELECTION["removed"]:
+        parent, _, name = path.rpartition(".")
+        sys.modules[path] = mock.MagicMock(name=path)
+        setattr(importlib.import_module(parent), name, sys.modules[path])
+    return result
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -1,7 +1,8 @@
-"""The earlier release's tests are selected by their code, and none can drop out of the check unnoticed."""
+"""The baseline's tests are selected by their code, and none can drop out of the check unnoticed."""
 
 import subprocess
 
+import click
 import pytest
 from click.testing import CliRunner
 
@@ -59,9 +60,10 @@ def test_a_test_is_selected_if_its_own_code_uses_only_public_names(tmp_path, cod
 
 TESTS = """
 import pytest
-from json import moved
+from json import dumps, gone
+from json.lost import name
 @pytest.mark.parametrize("value", ["same", "changed"])
-def test_public(value): assert moved(value) == '"same"'
+def test_public(value): assert dumps(value) == '"same"'
 def test_internal(): assert False
 """
 PUBLIC = "test_a.py::test_public"
@@ -82,9 +84,46 @@ PUBLIC = "test_a.py::test_public"
 def test_only_the_expected_results_pass(tmp_path, monkeypatch, capfd, tests, failures, cases, status, printed):
     write(tmp_path, {"test_a.py": TESTS})
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
-    monkeypatch.setattr(command, "MOVED", {"json.moved": "json.dumps"})
+    monkeypatch.setattr(command, "REMOVED", ("json.gone", "json.lost"))
     assert command.run(tmp_path, tests, dict.fromkeys(failures, "why"), cases, []) == status
     assert printed in capfd.readouterr().out
+
+
+def test_moved_modules_get_their_new_names_wherever_they_are_written(tmp_path, monkeypatch):
+    monkeypatch.setattr(command, "MOVED", {"actors.web": "actors.services.web"})
+    moved = r"""from {0}.site import Site; patch("{0}.users.LIMIT"); kittiwake.{0}; b'\0{0}\0'"""
+    others = "; import tests.unit.actors.web, actors.webhooks"
+    write(tmp_path, {"tests/test_a.py": moved.format("actors.web") + others})
+    command.follow_moves(tmp_path)
+    assert (tmp_path / "tests/test_a.py").read_text() == moved.format("actors.services.web") + others
+
+
+LEAKS = """
+import gc, sqlite3, product
+def test_own(): sqlite3.connect(":memory:"); gc.collect()
+def test_product(): product.leak(); gc.collect()
+"""
+
+
+@pytest.mark.full
+def test_only_a_test_may_leave_a_database_open(tmp_path, monkeypatch, capfd):
+    write(tmp_path, {"tests/test_a.py": LEAKS, "product.py": "import sqlite3\ndef leak(): sqlite3.connect(':memory:')"})
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.setattr(command, "REMOVED", ())
+    tests = ["tests/test_a.py::test_own", "tests/test_a.py::test_product"]
+    assert command.run(tmp_path, tests, {}, 2, ["-Werror"]) == 1
+    printed = capfd.readouterr().out
+    assert "FAILED tests/test_a.py::test_product" in printed
+    assert "1 failed, 1 passed" in printed
+
+
+def test_every_expected_failure_has_an_accepted_reason(tmp_path, monkeypatch):
+    command.expected_failures()
+    monkeypatch.setattr(command, "HERE", tmp_path)
+    for text, error in {"[[added]]": "added is not one of", '[[upgraded]]\nstep = "Pray"': "no upgrade step"}.items():
+        write(tmp_path, {"expected_failures.toml": text})
+        with pytest.raises(click.ClickException, match=error):
+            command.expected_failures()
 
 
 def test_a_clone_without_the_commit_fails_with_advice(tmp_path, monkeypatch):
