@@ -23,7 +23,6 @@ from actors.broker.storage.database import StoreError
 from actors.broker.storage.lease import ClusterEnded, find_coordinator
 from cluster.admin import Admin, Question
 from cluster.config import STOP_SWAP_STOPS, Config, LaneSettings
-from cluster.config.portable import portable
 from cluster.errors import KittiwakeError
 from cluster.helpers.timeouts import time_limit
 from cluster.messages import COORDINATOR_PEER, OPERATOR, Answer, Status
@@ -110,7 +109,7 @@ def run_file_of(config: Config) -> RunFile:
         if is_process(cached):  # it was started before the configuration had a store
             return cached
         if not cached.pid and cached.name == config.name:
-            settings = portable(config)
+            settings = msgspec.to_builtins(config)
             if (cached.settings or {}).get("store") == settings["store"]:
                 return msgspec.structs.replace(cached, settings=settings)
     return locate(config)

@@ -12,10 +12,12 @@ import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 
+import msgspec
 from msgspec.structs import replace
 
 from actors.broker.clients.admin_client import admin_of
 from actors.broker.edge.supervisor import LoopSupervisor
+from actors.broker.process.release import RELEASE
 from actors.broker.runtime.file_watch import NeededFiles
 from actors.broker.runtime.shell import Shell
 from actors.broker.runtime.start import close_clients, start_coordinator
@@ -31,7 +33,6 @@ from actors.broker.supervision.lock_succession import TAKE_S, CoordinatorLock
 from cluster.client.address import join_url, parse_address
 from cluster.config import Config
 from cluster.config.changes import with_changes
-from cluster.config.portable import portable
 from cluster.coordinator.machine import Coordinator
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.index import warm
@@ -111,7 +112,12 @@ class SingleProcessBroker:
             )
             return self.supervisor
 
-        self.coordinator.process = {"pid": os.getpid(), "host": LOOPBACK, "incarnation": incarnation}
+        self.coordinator.process = {
+            "pid": os.getpid(),
+            "host": LOOPBACK,
+            "incarnation": incarnation,
+            "release": RELEASE,
+        }
         self._shell, address = await start_coordinator(
             self.coordinator,
             self._secret,
@@ -124,7 +130,7 @@ class SingleProcessBroker:
             service_files=lambda config: self.service_files(config),
         )
         stack.push_async_callback(self._stop)
-        run = RunFile(config.name, os.getpid(), *address, self._secret.hex(), [], settings=portable(config))
+        run = RunFile(config.name, os.getpid(), *address, self._secret.hex(), [], settings=msgspec.to_builtins(config))
         self.admin = admin_of(run)
         await users.begin(self.admin, USERS_S)
         while not self._is_serving():

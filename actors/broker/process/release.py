@@ -4,8 +4,12 @@ import os
 import socket
 import sys
 from importlib.metadata import PackageNotFoundError, version
+from typing import TYPE_CHECKING
 
 from cluster.errors import KittiwakeError
+
+if TYPE_CHECKING:
+    from cluster.messages.documents import ClusterStatus
 
 RELEASE = version("kittiwake")
 """Read at import, so that it names the loaded code even after another release is installed over it."""
@@ -30,6 +34,11 @@ def check_package(name: str, loaded: str) -> None:
         installed = "no release"
     if installed != loaded:
         raise InstallationChanged(f"{name} {loaded} is running, but {installed} is installed now; restart the broker")
+
+
+def release_of(status: ClusterStatus) -> str:
+    """Return the release that a cluster runs. A single-process broker of 0.26 does not report it."""
+    return status.get("coordinator", {}).get("release", "an earlier release")
 
 
 def check_release(of_cluster: str) -> None:

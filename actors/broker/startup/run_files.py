@@ -20,7 +20,6 @@ import msgspec
 
 from actors.broker.process.process_table import started_at
 from cluster.config import Config, config_from, load_config
-from cluster.config.portable import portable
 from cluster.config.sections import DATA_FILE
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import replace_file
@@ -94,7 +93,7 @@ def write_run_file(config: Config, run: RunFile) -> None:
     """Write the cluster's `run.json` atomically, and link to it from the folder that lists this user's clusters."""
     config.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     path = run_path(config).absolute()
-    _write(path, msgspec.structs.replace(run, started=started_at(run.pid), settings=portable(config)))
+    _write(path, msgspec.structs.replace(run, started=started_at(run.pid), settings=msgspec.to_builtins(config)))
     try:
         links().mkdir(mode=0o700, parents=True, exist_ok=True)
         with contextlib.suppress(FileExistsError):  # left by an earlier run

@@ -28,7 +28,6 @@ from actors.broker.storage.lease import read_lease, run_id
 from actors.broker.storage.shared_store import SharedStore, open_store
 from actors.broker.supervision.succession import STOP
 from cluster.config import Config
-from cluster.config.portable import portable
 from cluster.errors import KittiwakeError
 
 RUN, LAUNCH = "run", "launch"
@@ -100,7 +99,7 @@ def locate(config: Config) -> RunFile:
             raise NotRunning(f"no cluster {config.name!r} runs on {store.postgres.name} (`kittiwake up` starts one)")
         lease = read_lease(store.postgres)
     # Paths of certificates and passwords must be this machine's, so the cache holds the local settings.
-    run = msgspec.structs.replace(run, host=lease.host, port=lease.port, settings=portable(config))
+    run = msgspec.structs.replace(run, host=lease.host, port=lease.port, settings=msgspec.to_builtins(config))
     with contextlib.suppress(OSError):
         write_run_file(config, run)
     return run

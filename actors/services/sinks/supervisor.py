@@ -26,7 +26,6 @@ from actors.services.sinks.sink import client_id_of
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.config.changes import with_changes
-from cluster.config.portable import portable
 from cluster.config.sinks import SESSION_PREFIX, Sink
 from cluster.coordinator.start_gate import HOLD_MS
 from cluster.errors import KittiwakeError
@@ -61,7 +60,7 @@ def request_reload(config: Config, sinks: dict[str, Sink]) -> str:
     """Give a running cluster new sinks, and return the revision that they will report. Raises KittiwakeError."""
     run = locate(config) if config.is_detached else read_run_file(config)
     reloaded = ReloadedSinks(_run_id(run), secrets.token_hex(4), sinks)
-    content = msgspec.json.encode(msgspec.to_builtins(reloaded) | {"sinks": portable(sinks)})
+    content = msgspec.json.encode(reloaded)
     if config.is_detached:
         with open_store(config) as store:
             store.documents.put(RELOADED, content)

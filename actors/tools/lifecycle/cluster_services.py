@@ -31,7 +31,6 @@ from actors.services.sinks.supervisor import RELOADED, supervise_sinks
 from actors.tools.lifecycle.service_files import ServiceFiles
 from cluster.admin import acting_for
 from cluster.config import Config
-from cluster.config.portable import portable
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.installation import import_own
 from cluster.users.document import encode
@@ -82,7 +81,7 @@ class ClusterServices:
         self._config = config
         self._environment = environment
         self._end = end
-        self._run = RunFile(config.name, 0, *address, secret.hex(), [], settings=portable(config))
+        self._run = RunFile(config.name, 0, *address, secret.hex(), [], settings=msgspec.to_builtins(config))
         self._run.policy = None if policy is None else msgspec.json.decode(policy)
         self._admin = admin_of(self._run)
         self._store = SharedStore(config)

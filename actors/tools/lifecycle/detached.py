@@ -15,7 +15,7 @@ import msgspec
 
 from actors.broker.clients.admin_client import admin_of, open_admin
 from actors.broker.process.logs import Info
-from actors.broker.process.release import RELEASE
+from actors.broker.process.release import RELEASE, release_of
 from actors.broker.startup.obstacles import check_start
 from actors.broker.startup.progress import StepProgress
 from actors.broker.startup.ray_facts import coordinator_actors, kill_actors
@@ -44,7 +44,6 @@ from actors.services.web.console.key import new_key
 from autoscaler.policy import ScalingPolicy
 from cluster.config import Config
 from cluster.config.changes import PAYLOAD_KEYS, POLICY, is_live, with_changes
-from cluster.config.portable import portable
 from cluster.coordinator.start_gate import SINKS
 from cluster.errors import KittiwakeError
 from cluster.readings.devices import with_devices
@@ -97,19 +96,19 @@ async def start_or_attach(
             if fresh:
                 raise KittiwakeError(f"cluster {config.name!r} is running: `kittiwake stop` must precede --fresh")
             say(Info(f"attached to the running cluster {config.name!r}"))
-            for line in _change_warnings(run, config, policy, await _reloaded_settings(config, run)):
-                say(line)
         progress.step("waiting until the cluster serves")
         broker = await _wait_until_serving(config)
-        coordinator = None if run is None else (await broker.status()).get("coordinator")
-        if coordinator and coordinator.get("release") != RELEASE:
+        if run is not None and (release := release_of(await broker.status())) != RELEASE:
             message = (
-                f"NOT UPGRADED: the cluster runs {coordinator.get('release', 'an earlier release')}, not {RELEASE}. "
+                f"NOT UPGRADED: the cluster runs {release}, not {RELEASE}, so its settings were not compared. "
                 "`kittiwake up --replace` upgrades it if ray.address names a second Ray cluster with this release"
             )
             if replace:
                 raise KittiwakeError(message)
             say(message)
+        elif run is not None:
+            for line in _change_warnings(run, config, policy, await _reloaded_settings(config, run)):
+                say(line)
         await wait_for_receivers(broker.admin, say)
         return broker
     finally:
@@ -254,18 +253,18 @@ async def _reloaded_settings(config: Config, run: RunFile) -> dict[str, Any]:
     with contextlib.suppress(KittiwakeError, msgspec.ValidationError):
         sinks = await asyncio.to_thread(reloaded_sinks, config)
         changes = (await open_admin(config).configuration(with_changes=True))["changes"]
-        settings = portable(with_changes(msgspec.convert(settings, Config), changes))
+        settings = msgspec.to_builtins(with_changes(msgspec.convert(settings, Config), changes))
         settings[POLICY] = changes.get(POLICY)
-        settings |= {} if sinks is None else {"sinks": portable(sinks)}
+        settings |= {} if sinks is None else {"sinks": msgspec.to_builtins(sinks)}
     return settings
 
 
 def _change_warnings(run: RunFile, config: Config, policy: ScalingPolicy | None, settings: dict[str, Any]) -> list[str]:
     """Return a warning if the running cluster has other `settings` or another scaling policy."""
     running = settings.pop(POLICY, None) or run.policy
-    keys = list(changed_keys(settings, portable(config)))
+    keys = list(changed_keys(settings, msgspec.to_builtins(config)))
     if running is not None and policy is not None:
-        keys += changed_keys(running, msgspec.json.decode(msgspec.json.encode(portable(policy))), "the policy's ")
+        keys += changed_keys(running, msgspec.json.decode(msgspec.json.encode(policy)), "the policy's ")
     if not keys:
         return []
     advice = "; `kittiwake scale` changes layer sizes at once" if any(key.startswith("layers.") for key in keys) else ""

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from actors.broker.clients.admin_client import admin_of, run_file_of
 from actors.broker.edge.settings import load_edge_settings
 from actors.broker.process.logs import Info
+from actors.broker.process.release import RELEASE, release_of
 from actors.broker.process.streams import has_terminal
 from actors.broker.startup.run_files import ConfigFile, RunFile, read_run_file, write_run_file
 from actors.services.pipeline.checking import check_derived
@@ -29,25 +30,19 @@ from cluster.config.changes import (
     PAYLOAD_KEYS,
     PIPELINE_TABLES,
     POLICY,
-    default_keys,
     differing,
     fingerprints,
-    for_any_release,
     is_certificate,
     is_live,
     values_by_key,
     with_changes,
-    with_current_defaults,
 )
-from cluster.config.portable import portable
-from cluster.config.sections import RebalancingSettings
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import stamp_of
 from cluster.messages.conditions import restart_warning
 
 MARKER_FILE = "reloaded"
 """A file in the data directory that each reload rewrites, so that the launcher need not poll the coordinator."""
-FORMER_PACE = 500  # the default of `rebalancing.clients_per_s` up to 0.24.0
 FOLLOW_S = 0.5
 APPLY_S = 30.0
 POLL_S = 0.05
@@ -106,11 +101,11 @@ def check_files(config: Config) -> None:
 
 def describe_file(path: str | None) -> ConfigFile:
     """Return what a launcher records about its configuration file. Raises ConfigError."""
-    return ConfigFile(path and str(Path(path).absolute()), for_any_release(_file_fingerprints(load_config(path), path)))
+    return ConfigFile(path and str(Path(path).absolute()), _file_fingerprints(load_config(path), path))
 
 
 def _file_fingerprints(config: Config, path: str | None) -> dict[str, str]:
-    document = portable(config) | portable(load_edge_settings(path))
+    document = msgspec.to_builtins(config) | msgspec.to_builtins(load_edge_settings(path))
     if config.autoscaler is not None:
         with contextlib.suppress(ConfigError):  # reported when the policy is loaded
             document[POLICY] = repr(read_yaml(config.autoscaler))
@@ -138,31 +133,18 @@ def _plan(
 
         former = running if cluster.is_detached else fingerprints(run.settings or {})
         started = None if run.policy is None else msgspec.convert(run.policy, ScalingPolicy)  # it set the first sizes
-        written = fingerprints(portable(with_policy(config, started)[0]))
+        written = fingerprints(msgspec.to_builtins(with_policy(config, started)[0]))
         if cluster.is_detached:  # each machine has its own
             written["data_directory"] = former["data_directory"]
-    is_before_0_23 = run.settings is not None and "hide_empty" not in run.settings
     if config.mqtt.devices is not None:
         from cluster.readings.devices import with_devices  # slow to import
 
         config = with_devices(config)
-        devices = config.mqtt.devices
-        if is_before_0_23 and devices is not None and not isinstance(devices, str):  # it would refuse that key
-            config = replace(config, mqtt=replace(config.mqtt, devices=replace(devices, second_key="")))
     if (sinks := reloaded_sinks(cluster)) is not None:
         running = {key: value for key, value in running.items() if not key.startswith("sinks.")}
-        running |= fingerprints({"sinks": portable(sinks)})
-    wanted = fingerprints(portable(config))
-    is_before_0_24 = run.settings is not None and "follows" not in run.settings.get("processes", ())
-    pace = (run.settings or {}).get("rebalancing", {}).get("clients_per_s")
-    is_only_new_default = {  # whether a key differs only because an earlier release runs the cluster
-        "client_limits.worst_case_steps": is_before_0_23 and config.client_limits.worst_case_steps is None,
-        "processes.follows": is_before_0_24 and not config.processes.follows_load,
-        "rebalancing.clients_per_s": config.rebalancing.clients_per_s == pace
-        or (pace, config.rebalancing.clients_per_s) == (FORMER_PACE, RebalancingSettings().clients_per_s),
-    }
-    defaults = {*default_keys(config), *default_keys(load_edge_settings(path))}
-    edited = [key for key in differing(former, written, defaults) if not is_only_new_default.get(key)]
+        running |= fingerprints({"sinks": msgspec.to_builtins(sinks)})
+    wanted = fingerprints(msgspec.to_builtins(config))
+    edited = differing(former, written)
     has_uplink = run.file is not None and run.file.has_uplink
     has_other_listeners = any(key.startswith("mqtt.listeners") and not is_certificate(key) for key in edited)
 
@@ -178,7 +160,7 @@ def _plan(
         is_compiled = key in PAYLOAD_KEYS or (key.startswith("conditions.") and key in former)
         return is_live(key) and key != POLICY and not (has_uplink and is_compiled)
 
-    changed = differing(running, wanted, defaults)
+    changed = differing(running, wanted)
     # The device table is not in the file.
     edited += [key for key in changed if key in PAYLOAD_KEYS and key not in edited]
     return Plan(config, list(filter(can_apply, changed)), [key for key in edited if not can_apply(key)])
@@ -190,7 +172,7 @@ def _with_policy(plan: Plan, running: dict[str, Any] | None) -> Plan:
         return plan
     from autoscaler.policy_file import load_policy
 
-    policy = msgspec.json.decode(msgspec.json.encode(portable(load_policy(plan.config.autoscaler))))
+    policy = msgspec.json.decode(msgspec.json.encode(load_policy(plan.config.autoscaler)))
     restart = [key for key in plan.restart if key not in (POLICY, "autoscaler")]
     if policy["metrics_interval_s"] != running["metrics_interval_s"]:  # every slice reports at that interval
         return plan._replace(restart=[*restart, POLICY])
@@ -200,8 +182,14 @@ def _with_policy(plan: Plan, running: dict[str, Any] | None) -> Plan:
 async def plan_reload(cluster: Config, path: str, remark: Callable[[str], object] | None = None) -> Plan:
     """Return how a file differs from the running cluster. `remark` is as in `load_config`. Raises KittiwakeError."""
     run = await asyncio.to_thread(run_file_of, cluster)
-    state = await admin_of(run, config=cluster).configuration()
-    plan = await asyncio.to_thread(_plan, run, cluster, with_current_defaults(state["fingerprints"]), path, remark)
+    admin = admin_of(run, config=cluster)
+    # Another release has other keys and defaults, which would look like changes.
+    if (release := release_of(await admin.status())) != RELEASE:
+        raise KittiwakeError(
+            f"the cluster runs {release}, and this command is {RELEASE}; use the `kittiwake` of the cluster's release"
+        )
+    state = await admin.configuration()
+    plan = await asyncio.to_thread(_plan, run, cluster, state["fingerprints"], path, remark)
     return await asyncio.to_thread(_with_policy, plan, state.get("policy"))
 
 
@@ -213,7 +201,7 @@ async def reload_file(cluster: Config, path: str) -> Outcome:
 
     Raises:
         ConfigError: The file, or one that it names, is invalid. Nothing has changed.
-        KittiwakeError: The cluster does not answer, or has refused the changes.
+        KittiwakeError: The cluster does not answer, runs another release, or has refused the changes.
     """
     remarks: list[str] = []
     plan = await plan_reload(cluster, path, remarks.append)
@@ -228,8 +216,7 @@ async def reload_file(cluster: Config, path: str) -> Outcome:
     for warning in warnings:
         logging.getLogger("kittiwake").warning("%s", warning)
     admin = admin_of(await asyncio.to_thread(run_file_of, cluster), config=cluster)
-    # A later setting that returns to its default is only in the full document.
-    values = values_by_key(msgspec.to_builtins(plan.config)) | values_by_key(portable(plan.config))
+    values = values_by_key(msgspec.to_builtins(plan.config))
     values[POLICY] = plan.policy
     generations_before = await _generations(admin, plan)
     # The sinks have their own file, which keeps their secrets out of the coordinator's state.

@@ -2,12 +2,10 @@
 
 import json
 
-import msgspec
 import pytest
 
 from actors.broker.runtime.transport import FRAME_BYTES
 from cluster.config import Config, Durable, Flow, FoldingSettings, config_from
-from cluster.config.changes import default_keys, differing, fingerprints, with_current_defaults
 from cluster.connection_point.rules import runner
 from cluster.errors import ConnectionLostError
 from cluster.mqtt.packets import ConnackPacket, PublishPacket
@@ -102,16 +100,3 @@ async def test_a_count_of_sessions_replaces_their_memory_limit(count, admitted, 
             await first.close(end_session=True)
         async with cluster.connect("late", durable=True) as late:
             assert not late.resumed
-
-
-def test_only_its_own_settings_differ_for_a_running_cluster_of_an_earlier_release():
-    current = msgspec.to_builtins(Config())
-    durable = {key: one for key, one in current["durable"].items() if key != "session_bytes"}
-    folding = {key: one for key, one in current["folding"].items() if key != "divide_keys"}
-    defaults = set(default_keys(Config()))
-    earlier = current | {"durable": durable | {"sessions": 1000, "queue_messages": 77}, "folding": folding}
-    assert differing(with_current_defaults(fingerprints(earlier)), fingerprints(current), defaults) == [
-        "durable.queue_messages"
-    ]
-    chosen = fingerprints(msgspec.to_builtins(Config(durable=Durable(sessions=1000))))
-    assert differing(with_current_defaults(chosen), fingerprints(current)) == ["durable.sessions"]

@@ -81,6 +81,18 @@ async def serving(path, **sections):
             yield broker
 
 
+@conversation
+async def test_settings_are_neither_compared_with_nor_sent_to_another_release(path):
+    async with serving(path) as broker:
+        broker.coordinator.process["release"] = "0.26.0"
+        write(path, conditions={"new": HOT})
+        assert "the cluster runs 0.26.0, and this command is" in await kittiwake("reload", code=1)
+        assert await broker.admin.conditions() == []
+        status = await kittiwake("status")
+        assert "could not be compared with the running cluster: the cluster runs 0.26.0" in status
+        assert "differs" not in status
+
+
 @pytest.mark.full
 @conversation
 async def test_conditions_change_live_and_unchanged_ones_keep_their_state(path):
