@@ -389,13 +389,11 @@ class ForecastPolicy(Settings, frozen=True):
     schedule). The schedule applies with every method except `none`.
     season_s: the season length for holt_winters.
     horizon: `auto` is the 95th percentile of past resize durations, or 30 s before the first resize.
-    raise_only: only true is accepted, because a forecast never lowers a size.
     """
 
     method: Literal["none", "linear", "holt_winters", "schedule"] = "none"
     season_s: Seconds = 86_400
     horizon: Literal["auto"] | Seconds = "auto"
-    raise_only: Literal[True] = True
     schedule: tuple[Scheduled, ...] = ()
 
 

@@ -70,7 +70,7 @@ def test_a_rise_soon_after_a_resize_is_no_recurring_spike(shape):
 
 
 def test_a_small_step_does_not_postpone_the_large_one():
-    fleet = Fleet(config={"processes": {"follows": "load", "split_after_s": 1}})
+    fleet = Fleet(config={"processes": {"split_after_s": 1}})
     fleet.play("bursts", until_s=15)
     fleet.now_s = 0
     outcome = fleet.play("step", until_s=40)
@@ -91,8 +91,8 @@ def test_small_batches_cause_no_growth(policy):
 
 
 @pytest.mark.parametrize("written", [{"busy_cores": 0.8}, {"split_after_s": 5}])
-def test_written_settings_still_follow_the_cpu_time_and_double(written):
-    assert sizes_of(Fleet(config={"processes": written}).play("steady", until_s=20))[:2] == [1, 2]
+def test_written_settings_follow_the_load_too(written):
+    assert sizes_of(Fleet(config={"processes": written}).play("steady", until_s=20)) == [1]
 
 
 def test_processes_are_expected_from_the_beginning_of_saturation():
@@ -129,12 +129,6 @@ def test_the_advice_in_an_overload_fits_the_way_in_which_the_cluster_can_grow(po
     assert "kittiwake scale" not in advice_of(fleet)
     fleet.machine._scaling.follow_load(2, "growth", "a test")
     assert "is growing automatically" in advice_of(fleet)
-
-
-def test_the_advice_is_to_wait_if_the_cpu_time_makes_the_cluster_grow():
-    (fleet := Fleet(config={"processes": {"follows": "cpu", "split_after_s": 600}})).play("step", until_s=4)
-    assert "workers are added automatically" in advice_of(fleet)
-    assert fleet.machine.workers_expected == 0
 
 
 def test_the_advice_is_to_scale_if_nothing_grows_automatically():

@@ -45,7 +45,7 @@ class SharingAssembly(CheckedAssembly):
         self._live: set[Slice] = set()  # running or starting
         self._crashed: set[str] = set()
         self._ended: set[str] = set()  # by the coordinator
-        self._cpu_us: Counter[str] = Counter()
+        self._useful_us: Counter[Peer] = Counter()
         self._workers_asked: dict[int, int | None] = {}  # by operation
         super().__init__(*arguments, can_share=True, **options)
 
@@ -112,10 +112,11 @@ class SharingAssembly(CheckedAssembly):
         return len(set(map(self.process_of, self.roles))) < len(self.roles)
 
     def report(self, now_ms: int, used_us: int) -> None:
-        """Let each process use this much more CPU time, and each of its slices report the total."""
-        self._cpu_us.update(dict.fromkeys(map(self.process_of, self.roles), used_us))
+        """Let each process be busy for this much more time, which its slices report in equal parts."""
+        slices = Counter(map(self.process_of, self.roles))
         for peer in self.roles:
-            report = Report(now_ms, {"cpu_us": self._cpu_us[self.process_of(peer)]}, {}, [], None, [], (0, 4))
+            self._useful_us[peer] += used_us // slices[self.process_of(peer)]
+            report = Report(now_ms, {"useful_us": self._useful_us[peer]}, {}, [], None, [], (0, 4))
             self.perform(peer, Send(COORDINATOR_PEER, report))
 
     def check_placement(self) -> None:

@@ -20,6 +20,7 @@ import msgspec
 
 from actors.broker.process.process_table import started_at
 from cluster.config import Config, config_from, load_config
+from cluster.config.removed import without_removed
 from cluster.config.sections import DATA_FILE
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import replace_file
@@ -63,6 +64,11 @@ class RunFile(msgspec.Struct):
     """The scaling policy of a detached cluster."""
     file: ConfigFile | None = None
     """None for a detached cluster, and for one that a program has started."""
+
+    def __post_init__(self) -> None:
+        # An earlier release may have written the file or the record.
+        self.settings = self.settings and without_removed(self.settings)
+        self.policy = self.policy and without_removed(self.policy)
 
     def __repr__(self) -> str:
         """Omit the secret, and the settings, in which `store.url` may contain a password."""

@@ -19,6 +19,7 @@ from cluster.config import SHIPPED_OUTLINES, USERS_FILE, Config
 from cluster.config.area_files import FILTER_KEYS
 from cluster.config.loading import found_file
 from cluster.config.paths import file_keys
+from cluster.config.removed import removal_of
 from cluster.config.sinks import KAFKA_FILES
 from cluster.helpers.yaml_lines import MERGE, decoded_yaml
 from cluster.users.editing import LOADER
@@ -47,6 +48,7 @@ _URL_FILES: Final = re.compile(r"\b(passfile|ssl(?:rootcert|cert|key|crl))=(?!sy
 _USERS_PATHS: Final = re.compile(r"tokens/keys|hook/ca")
 _POLICY_PATHS: Final = re.compile(r"(\w+/)*interest")
 _ANCHOR: Final = re.compile(r"(&\S+\s+)?")  # a value's YAML anchor, which an edit keeps for its aliases
+_COMMA: Final = re.compile(r"\s*, *")
 
 
 class ReferencedFiles:
@@ -129,6 +131,36 @@ def with_data_directory(text: bytes) -> bytes:
     first = root.value[0][0].start_mark  # the position of the first key
     separator = ", " if root.flow_style else "\n" + " " * first.column
     return f"{decoded[: first.index]}{entry}{separator}{decoded[first.index :]}".encode()
+
+
+def policy_file(config_text: bytes) -> str | None:
+    """Return the name in the archive of the scaling policy that a backup's configuration uses."""
+    _, root = _parsed(config_text, Path("the backup's configuration"))
+    return next((node.value for keys, node in _scalars(root, "") if keys == "autoscaler"), None)
+
+
+def without_removed_settings(text: bytes) -> bytes:
+    """Return the text of a configuration or a scaling policy without the settings that this release has removed."""
+    try:
+        decoded, root = _parsed(text, Path())
+    except BackupError:  # the backup has such a file as it was, and the start reports the error
+        return text
+    edits = {}
+    for name, section in _entries(root):
+        entries = _entries(section)
+        removed = [(key, value) for key, value in entries if removal_of((name.value, key.value), value.value)]
+        for key, value in removed:
+            separator = _COMMA.match(decoded, value.end_mark.index) if section.flow_style else None
+            # A block without entries would be null, which a policy does not accept as a section.
+            rest = "{}" if len(entries) == 1 and not section.flow_style else ""
+            edits[key.start_mark.index, separator.end() if separator else value.end_mark.index] = rest
+    for (begin, end), rest in sorted(edits.items(), reverse=True):  # backwards, so that positions stay valid
+        decoded = decoded[:begin] + rest + decoded[end:]
+    return decoded.encode() if edits else text
+
+
+def _entries(node: Any) -> list[tuple[Any, Any]]:
+    return node.value if isinstance(node, yaml.MappingNode) else []
 
 
 def _parsed(text: bytes, source: Path) -> tuple[str, Any]:

@@ -14,7 +14,7 @@ import msgspec
 from actors.broker.storage.database import DurableConnection
 from actors.broker.storage.store import store_path
 from actors.tools.backup.archive import CONFIG_FILE, ArchiveReader, BackupContents, BackupError, open_archive
-from actors.tools.backup.references import OUTPUT_FOLDER, with_data_directory
+from actors.tools.backup.references import OUTPUT_FOLDER, policy_file, with_data_directory, without_removed_settings
 from actors.tools.backup.sessions import rename_sessions
 from cluster.config import USERS_FILE
 from cluster.coordinator.stored_state import decode_state, encode_state
@@ -96,14 +96,19 @@ def _extract(archive: ArchiveReader, staging: Path, directory: Path) -> None:
     needed, free = archive.index.bytes, shutil.disk_usage(staging).free
     if needed > free:
         raise BackupError(f"the backup needs {needed:,} bytes, and {directory} has {free:,} free")
+    edited = {}
+    if CONFIG_FILE in archive.index.files:
+        config_text = b"".join(archive.chunks(CONFIG_FILE))
+        edited[CONFIG_FILE] = without_removed_settings(with_data_directory(config_text))
+        if (policy := policy_file(config_text)) is not None and policy in archive.index.files:
+            edited[policy] = without_removed_settings(b"".join(archive.chunks(policy)))
     folders = set()
     for name in archive.index.files:
         for parent in reversed(Path(name).parents):
             (staging / parent).mkdir(mode=0o700, exist_ok=True)
             folders.add(staging / parent)
-        chunks = archive.chunks(name)
         with open(staging / name, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as copy:
-            copy.writelines([with_data_directory(b"".join(chunks))] if name == CONFIG_FILE else chunks)
+            copy.writelines([edited[name]] if name in edited else archive.chunks(name))
             copy.flush()
             sync_file(copy.fileno())
     for folder in folders:

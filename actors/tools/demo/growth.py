@@ -11,7 +11,7 @@ from cluster.helpers.quantities import plural
 if TYPE_CHECKING:
     from cluster.admin import Admin
 
-EAGER = ProcessSettings(busy_cores=0.015, split_after_s=0.5)
+EAGER = ProcessSettings(busy_cores=1e-6, split_after_s=0.5)
 """The demo's full load can end before the first metric report, so even its slow last readings must count as busy."""
 JOINS, LEAVES = 0.3, 0.65
 """The shares of the readings after which a matcher is added, and removed again."""

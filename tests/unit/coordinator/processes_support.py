@@ -29,14 +29,18 @@ def groups(control):
 
 
 def load(control, cores, seconds, *, machine_cores=4, settles=True, movable=0.6, **gauges):
-    """Let each process use this many cores. Every slice reports the values of its whole process."""
+    """Give each process this load. In a shared process, the slices behind the connection point do `movable` of it."""
+
+    def weight(peer):
+        return 1 - movable if peer.layer == CP.layer else movable / 3
+
     for _ in range(seconds):
         control.pass_ms(1000)
         for peer, record in list(control.machine._shared.records.items()):
             if record.join is not None:
                 last = record.measured or Report(0, {"cpu_us": 0}, {}, [], None)
                 counters = {"cpu_us": last.counters["cpu_us"] + int(cores * 1e6), "resident_bytes": 400 * MB}
-                share = 1 - movable if peer == CP else movable / 3
+                share = weight(peer) / sum(map(weight, control.machine._shared.in_process_of(peer)))
                 counters["useful_us"] = last.counters.get("useful_us", 0) + int(share * cores * 1e6)
                 at_ms = last.at_ms + 1000
                 control.say(peer, Report(at_ms, counters | gauges, {}, [], None, [], (2000 * at_ms, machine_cores)))

@@ -77,10 +77,10 @@ def test_a_load_that_rises_and_falls_splits_and_merges_once():
     assert not any(isinstance(one, Kill) for one in said)
     assert [one.text for one in said if isinstance(one, Log)] == [
         "change by 'the cluster': starting a split (operation 1): "
-        "the shared process has been busy for 2 s (0.90 cores)",
+        "the shared process has been busy for 2 s (a load of 0.90)",
         "the split (operation 1) is done",
         "change by 'the cluster': starting a merge (operation 2): "
-        "the processes have been quiet for 20 s (0.36 cores in total)",
+        "the processes have been quiet for 20 s (a load of 0.36 in total)",
         "the merge (operation 2) is done",
     ]
 

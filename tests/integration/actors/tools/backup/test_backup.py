@@ -19,11 +19,12 @@ import pytest
 from actors.broker.edge.broker import single_process_broker
 from actors.broker.edge.settings import load_edge_settings
 from actors.broker.storage.store import CoordinatorStore
-from actors.tools.backup.archive import ArchiveWriter
+from actors.tools.backup.archive import CONFIG_FILE, ArchiveWriter
 from actors.tools.backup.databases import copy_databases
 from actors.tools.backup.making import make_backup
 from actors.tools.backup.references import ReferencedFiles, with_data_directory
 from actors.tools.backup.restoring import restore_backup
+from autoscaler.policy_file import load_policy
 from cluster.client import connect
 from cluster.config import load_config
 from cluster.errors import ConnectionLostError, RefusedError
@@ -37,6 +38,7 @@ from tests.integration.actors.tools.backup.backup_support import login, numbers_
 from tests.support.brokers.edge import write_users
 from tests.support.clients.cli import kittiwake
 from tests.support.conversation import conversation
+from tests.support.manual import ROOT
 from tests.support.waiting import deadline, until
 
 BUSY = """
@@ -427,3 +429,26 @@ async def test_the_time_between_a_backup_and_the_restart_is_a_gap(tmp_path):
             assert [one.attributes["n"] for one in await complete.caught_up()] == [3]
             assert [one.attributes["n"] for one in await partial.caught_up()] == [1, 3]
             await client.close()
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        "processes: {follows: cpu, busy_cores: 0.5}\nrebalancing: {follow_keys: false}\n",
+        "processes: {busy_cores: 0.5, follows: load}\nrebalancing:\n  follow_keys: false\n",
+        "processes:\n  follows: cpu  # as before\n  busy_cores: 0.5\n",
+    ],
+)
+def test_a_restore_drops_the_settings_that_have_been_removed(tmp_path, settings):
+    policy = (ROOT / "configs/workers.yaml").read_text().partition("\nforecast:")[
+        0
+    ] + "\nforecast:\n  raise_only: true\n"
+    with zipfile.ZipFile(tmp_path / "old.zip", "w") as file:
+        archive = ArchiveWriter(file)
+        archive.add(CONFIG_FILE, [f"# Our fleet\nautoscaler: files/policy.yaml\n{settings}".encode()])
+        archive.add("files/policy.yaml", [policy.encode()])
+        archive.finish("old", iso_text(0), [])
+    restore_backup(tmp_path / "old.zip", tmp_path / "restored")
+    config = load_config(path := tmp_path / "restored" / CONFIG_FILE)
+    assert (config.processes.busy_cores, load_policy(config.autoscaler).forecast.method) == (0.5, "none")
+    assert path.read_text().startswith("# Our fleet")

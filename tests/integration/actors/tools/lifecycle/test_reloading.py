@@ -31,7 +31,6 @@ from cluster.config import load_config
 from cluster.config.changes import differing
 from cluster.coordinator.machine import Coordinator
 from cluster.errors import ConfigError, KittiwakeError
-from tests.support.brokers.edge import edge_broker
 from tests.support.clients.cli import without_name
 from tests.support.conversation import conversation
 from tests.support.selection import slow
@@ -383,13 +382,3 @@ def test_ray_gets_a_second_attempt_unless_it_is_unsuitable(error, attempts):
     with pytest.raises(type(error)):
         launch._start_local_ray(lambda: SimpleNamespace(start=start), {})
     assert len(started) == attempts
-
-
-@conversation
-async def test_a_cluster_shows_no_default_that_a_command_of_0_24_would_take_for_a_change(tmp_path):
-    (path := tmp_path / "c.yaml").write_text("hide_empty: true")
-    async with edge_broker(tmp_path, hide_empty=True) as edge:
-        running = (await edge.admin.configuration())["fingerprints"]
-    for shown in (running, module.describe_file(str(path)).fingerprints):
-        assert {"hide_empty", "durable.session_bytes"} <= shown.keys()
-        assert not {"pipeline", "device_key", "processes.placement", "rebalancing.automatic"} & shown.keys()
