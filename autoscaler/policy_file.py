@@ -15,6 +15,7 @@ from cluster.config import Config
 from cluster.config.advice import fields_of
 from cluster.config.documents import SettingsReader, key_of, no_such_key, problem_at, read_lines
 from cluster.errors import ConfigError
+from cluster.helpers.text_files import read_text
 from cluster.helpers.units import unit_of
 from cluster.helpers.yaml_lines import Lines, Path
 
@@ -72,7 +73,7 @@ def policy_warnings(path: str | FilePath) -> list[str]:
 def load_interest(path: str | FilePath) -> Interest:
     """Load the output of `kittiwake analyse interest`. Raises ConfigError if the file is unreadable or invalid."""
     try:
-        document = FilePath(path).read_bytes()
+        document = read_text(FilePath(path)).encode()
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
     try:

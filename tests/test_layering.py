@@ -115,6 +115,7 @@ ALLOWED = {
     ("cluster.language.replay_clauses", "datetime"): "it parses and prints the times that it is given",
     ("cluster.helpers.installation", "pathlib"): "it names folders, and opens none",
     ("cluster.helpers.log_once", "logging"): "the SDK's hints, on which no result depends",
+    ("cluster.helpers.text_files", "pathlib"): "read_text reads a file, for those who act",
     ("cluster.helpers.turns", "asyncio"): "it paces long work for the client and the servers",
     ("cluster.helpers.turns", "time"): "likewise",
     ("cluster.helpers.timeouts", "asyncio"): "it limits the waits of the client and of `Admin`",

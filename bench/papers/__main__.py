@@ -70,7 +70,7 @@ def _measure(options: argparse.Namespace) -> Iterator[dict[str, Any]]:
 
 def _madrid(options: argparse.Namespace) -> Iterator[Reading]:
     """Yield the readings of the folder's first `options.days` days."""
-    readings: Iterator[Reading] = iter(MadridYear(options.folder))
+    readings: Iterator[Reading] = iter(MadridYear(options.folder, options.encoding))
     if (first := next(readings, None)) is None:
         raise ReadingsError(f"{options.folder}: no valid readings")
     yield first
@@ -120,6 +120,7 @@ def _parser() -> argparse.ArgumentParser:
     ) -> None:
         one = add_result(name, about, lambda given: measure(_madrid(given)))
         one.add_argument("folder", help="a folder of Madrid's air-quality files")
+        one.add_argument("--encoding", help="the encoding of the files (default: UTF-8)")
         one.add_argument("--days", type=_positive, default=days, help="how many days to use, from the first reading")
 
     add_madrid("edge", "the share of readings that leaves an edge", 365, lambda r: asyncio.run(edge_share.measure(r)))

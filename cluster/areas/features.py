@@ -11,18 +11,22 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from cluster.errors import FilterError
+from cluster.helpers.text_files import EncodingError, decode_text
 from cluster.language.polygon import Polygon, Ring, read_wkt
 from cluster.language.polygon_input import coordinate_problem, polygons_in
 from cluster.language.values import plain_value
-from cluster.payloads.text import to_text
+from cluster.payloads.text import PADDING
 
 Remark = Callable[[str], object]
 """Receives a line that the user should see."""
 
-_OTHER_FORMATS = {
-    "a Shapefile": r"\0\0'\n",
-    "a ZIP archive, perhaps with a Shapefile or KML to unpack": r"PK\x03\x04",
-    "a GeoPackage": "SQLite format",
+_BINARY_FORMATS = {
+    "a Shapefile": b"\0\0'\n",
+    "a ZIP archive, perhaps with a Shapefile or KML to unpack": b"PK\x03\x04",
+    "a GeoPackage": b"SQLite format",
+}
+"""By their first bytes."""
+_TEXT_FORMATS = {
     "KML": r"<.*<kml\b",
     "XML, such as GML or GPX": "<",
     "a table": r"(?!(?:SRID=|GEOMETRYC|MULTI|POLYGON|POINT|LINESTRING))[\w\"].*\n.*POLYGON",
@@ -87,12 +91,17 @@ def read_features(source: bytes | Mapping[str, Any], remark: Remark) -> FeatureF
 
 
 def _documents(content: bytes) -> list[Any]:
-    text = to_text(content)
+    for name, start in _BINARY_FORMATS.items():
+        if content.startswith(start):
+            raise _other_format(name)
+    try:
+        text = decode_text(content, "").strip(PADDING)
+    except EncodingError as error:
+        raise FilterError(str(error)) from error
     if text.startswith(("{", "[", "\x1e")):
         return list(_json_values(text))
-    start = content[:4].decode("latin-1") if content.startswith(b"\0\0") else text[:4096]
-    for name, pattern in _OTHER_FORMATS.items():
-        if re.match(pattern, start, re.DOTALL | re.IGNORECASE):
+    for name, pattern in _TEXT_FORMATS.items():
+        if re.match(pattern, text[:4096], re.DOTALL | re.IGNORECASE):
             raise _other_format(name)
     return list(_wkt_geometries(text))
 

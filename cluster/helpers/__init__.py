@@ -12,6 +12,7 @@
     fast_paths      the switch with which tests turn off the fast paths
     loopback        recognises loopback and wildcard addresses
     tls             TLS settings that accept the same peers on every build of Python
+    text_files      decodes the files that users bring
     yaml_lines      parses YAML, and records line numbers
     files           replaces local files atomically
     installation    the names and folders of Kittiwake's modules, in a checkout or a wheel

@@ -13,13 +13,13 @@ Some scalars are interpreted more intuitively than in YAML 1.1:
 Text that was copied from a web page may keep its Markdown fence, and no-break spaces around keys and values.
 """
 
-import codecs
 import re
 from typing import Any, Final
 
 import yaml
 
 from cluster.errors import ConfigError
+from cluster.helpers.text_files import decode_text
 from cluster.helpers.units import unit_of
 
 Path = tuple[str | int, ...]
@@ -45,7 +45,7 @@ class Lines:
     """A parsed YAML document with line numbers. `value` holds the plain dicts, lists and scalars."""
 
     def __init__(self, text: bytes, source: str, bytes_max: int = FILE_BYTES) -> None:
-        """Parse the text. Raises ConfigError if it is too large, is invalid YAML, or has a duplicate key."""
+        """Parse the text. Raises ConfigError if it is too large, is not UTF-8 or YAML, or has a duplicate key."""
         self.source = source
         self.lines: dict[Path, int] = {}
         """The line number of each path, from 1. For a mapping entry, it is the line of the key."""
@@ -54,10 +54,11 @@ class Lines:
         self._values_max = self._left = max(NODES, len(text) // 4)
         if len(text) > bytes_max:
             raise ConfigError(f"{source}: {len(text)} bytes, the limit is {bytes_max}")
+        decoded = decoded_yaml(text, source)
         try:
             # The C parser is four times as fast but has worse error messages, so use it only for large files.
             fast = len(text) > FILE_BYTES and yaml.__with_libyaml__
-            loader = (yaml.CSafeLoader if fast else yaml.SafeLoader)(decoded_yaml(text))
+            loader = (yaml.CSafeLoader if fast else yaml.SafeLoader)(decoded)
             node = loader.get_single_node()
             self._loader = loader
             self.value: Any = None if node is None else self._plain(node, ())
@@ -66,8 +67,8 @@ class Lines:
             where = source if mark is None else f"{source}:{mark.line + 1}"
             problem = str(error.problem or error.context)
             problem = next((advice for pattern, advice in SYNTAX.items() if re.search(pattern, problem)), problem)
-            raise ConfigError(f"{where}: not YAML: {_quoting_hint(text, mark) or problem}") from error
-        except (yaml.YAMLError, UnicodeDecodeError, RecursionError) as error:
+            raise ConfigError(f"{where}: not YAML: {_quoting_hint(decoded, mark) or problem}") from error
+        except (yaml.YAMLError, RecursionError) as error:
             raise ConfigError(f"{source}: not YAML: {error}") from error
         except ValueError as error:  # for example, an invalid date
             raise ConfigError(f"{source}: {error}") from error
@@ -129,13 +130,13 @@ class Lines:
         return value
 
 
-def _quoting_hint(text: bytes, mark: yaml.Mark | None) -> str:
+def _quoting_hint(text: str, mark: yaml.Mark | None) -> str:
     """Suggest quotes if the value in the faulty line begins with, or contains, a sign that has a meaning in YAML."""
     if mark is None:
         return ""
     # The parser stops at or just after the sign, so the value is the one that ends there. This also finds it within
     # `{...}`. The start of a long line is left out, because the search takes quadratic time.
-    line = "".join(decoded_yaml(text).split("\n")[mark.line : mark.line + 1])
+    line = "".join(text.split("\n")[mark.line : mark.line + 1])
     before = line[max(0, mark.column - 500) : mark.column + 1].rstrip()
     closed = r"""(?:\{[^{}:]*\}|\[[^][]*\]|"[^"]*"|'[^']*') *[^ ,]"""
     found = re.search(rf"([\w.-]+): +(?:[*&!%@`>|][^,]*,?|{closed}|\w[^,{{}}]*[:{{])$", before)
@@ -144,10 +145,9 @@ def _quoting_hint(text: bytes, mark: yaml.Mark | None) -> str:
     return "if the value is text, quote it: '...'" if re.search(r"[-[,] *[*&!%@`].?$", before) else ""
 
 
-def decoded_yaml(text: bytes) -> str:
-    """Return a YAML file's text as it is parsed. Raises UnicodeDecodeError."""
-    utf16 = text.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return tidied(text.decode("utf-16" if utf16 else "utf-8-sig"))
+def decoded_yaml(text: bytes, source: str = "") -> str:
+    """Return a YAML file's text as it is parsed. Raises EncodingError."""
+    return tidied(decode_text(text, source))
 
 
 def tidied(text: str) -> str:

@@ -2,6 +2,9 @@
 
 import configparser
 import os
+from pathlib import Path
+
+from cluster.helpers.text_files import EncodingError, read_text
 
 
 def credentials_in(path: str) -> dict[str, str | None]:
@@ -9,8 +12,7 @@ def credentials_in(path: str) -> dict[str, str | None]:
     profile = os.environ.get("AWS_PROFILE") or "default"
     parser = configparser.ConfigParser(interpolation=None)
     try:
-        with open(path, encoding="utf-8-sig") as file:
-            parser.read_file(file)
+        parser.read_string(read_text(Path(path)))
         keys = parser[profile]
         return {
             "access_key": keys["aws_access_key_id"],
@@ -19,6 +21,8 @@ def credentials_in(path: str) -> dict[str, str | None]:
         }
     except OSError as error:
         raise ValueError(f"credentials file {path}: {error.strerror}") from None
-    except configparser.Error, KeyError, UnicodeError:
+    except EncodingError as error:
+        raise ValueError(f"credentials file {error}") from None
+    except configparser.Error, KeyError:
         needed = f"a section [{profile}] with aws_access_key_id and aws_secret_access_key"
         raise ValueError(f"credentials file {path} must have {needed}") from None

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final, cast
 
 from cluster.language.normal import Value
-from cluster.readings.values import INTEGER_MAX, INTEGER_MIN, is_unicode
+from cluster.readings.values import INTEGER_MAX, INTEGER_MIN
 
 MISSING: Final = frozenset(
     "- -- --- n/a na #n/a n.a. nan null none nil missing n/d nd s/d #div/0! #null! #value!".split()  # noqa: SIM905
@@ -81,8 +81,6 @@ class Odd:
     """What is wrong with the cell, such as `is text in a column of numbers`; "" for an empty cell."""
     value: Value | None = None
     """The value to publish instead, or None to omit the attribute."""
-    refused: bool = False
-    """Whether the whole row must be rejected."""
 
 
 EMPTY: Final = Odd()
@@ -265,8 +263,6 @@ class Column(dict[str, Value | Odd]):
         text = cell.strip()
         if not text:
             return EMPTY
-        if not text.isascii() and not is_unicode(text):
-            return Odd(text, "is not UTF-8", refused=True)
         if text == self.name:
             return Odd(text, IS_NAME, text)  # the row may be a repeated header
         if self.kind is ColumnKind.TEXT:

@@ -1,10 +1,9 @@
-"""Reads the text of a file or pipe: plain or gzipped, in UTF-8, UTF-16 or Windows-1252.
+"""Reads the text of a file or pipe: plain or gzipped.
 
 `first_part` returns a sample for format detection: up to SAMPLE_BYTES of a file, or up to PIPE_BYTES of a pipe (less if
 the pipe is idle for PIPE_SILENCE_S). `blocks` then streams the whole text in blocks of complete lines.
 """
 
-import codecs
 import copy
 import gzip
 import io
@@ -16,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Final, Self, cast
 
-from cluster.readings.source import DAMAGED, ReadingsError, open_binary, size_bytes
+from cluster.readings.source import DAMAGED, ReadingsDecoder, ReadingsError, open_binary, size_bytes
 
 LINE_BYTES_MAX = 1 << 20
 """Longer lines are rejected without being buffered. This equals the default frame size limit."""
@@ -33,26 +32,22 @@ STDIN: Final = "-"
 
 _GZIP = b"\x1f\x8b"
 _ZIP = b"PK\x03\x04"
-_BYTE_ORDER_MARKS = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # test before UTF-16, whose byte order mark is a prefix of this one
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 _LINE_END = re.compile(r"\r\n|\r|\n")
-_WESTERN = re.compile(r"[A-Za-z\d\s\"'(/.,;\t|-][À-ÖØ-öø-þŒœŠšŽžŸ]{1,2}(?![À-þ])|[°µ²³·¹ºª€£§«»¿¡–—‘’“”…½¼¾±×\xa0]")
-"""Matches the non-ASCII characters of Western European text: one or two letters in a word, or a common symbol."""
 
 
 class Contents:
     """The contents of a file or pipe; the path `-` is standard input. A pipe can be read only once.
 
+    Args:
+        encoding: None for UTF-8.
+
     Raises:
         ReadingsError: The path cannot be opened.
     """
 
-    def __init__(self, path: str | Path) -> None:
+    def __init__(self, path: str | Path, encoding: str | None) -> None:
         self.path = Path(path)
+        self._encoding = encoding
         self.name = "stdin" if str(path) == STDIN else self.path.name
         self.pipe = str(path) == STDIN or _is_pipe(self.path)
         self._unread_pipe: IO[bytes] | None = None  # a pipe's stream, until `blocks` takes it
@@ -83,8 +78,24 @@ class Contents:
             pass  # reported later, when the contents are read
         self._sample = bytes(sample)
 
-    def first_part(self) -> bytes:
-        """Return the initial bytes used for format detection. They may end in the middle of a line or character."""
+    def first_part(self) -> str:
+        """Return the initial text, for format detection. For a pipe, it may end in the middle of a line.
+
+        Raises:
+            ReadingsError: The data is not text in the encoding, or is a ZIP file such as an Excel workbook.
+        """
+        sample = self._first_bytes()
+        if sample.startswith(_ZIP):
+            raise ReadingsError("this is a workbook or another ZIP file; save the sheet as CSV")
+        text = self._decoder().decode(sample, is_last=False)
+        if len(sample) >= SAMPLE_BYTES and (end := max(text.rfind("\n"), text.rfind("\r")) + 1):
+            return text[:end]  # drop the truncated last line
+        return text
+
+    def _decoder(self) -> ReadingsDecoder:
+        return ReadingsDecoder(self.name if str(self.path) == STDIN else self.path, self._encoding)
+
+    def _first_bytes(self) -> bytes:
         if self.pipe:
             return self._sample
         contents, disk = open_binary(self.path)
@@ -102,18 +113,19 @@ class Contents:
         """Return the complete lines of a pipe's first part as contents of their own. The pipe stays unread."""
         sample = copy.copy(self)
         sample._unread_pipe = io.BytesIO()
-        sample._sample = self._sample[: self._sample.rfind(b"\n") + 1 or None]
+        text = self.first_part()
+        sample._sample, sample._encoding = text[: text.rfind("\n") + 1 or None].encode(), None
         return sample
 
-    def blocks(self, encoding: str) -> Blocks:
+    def blocks(self) -> Blocks:
         """Stream the whole text from the beginning. Raises ReadingsError for a pipe that has already been read."""
         if not self.pipe:
             contents, disk = open_binary(self.path)
-            return Blocks(contents, disk, self._size, encoding)
+            return Blocks(contents, disk, self._size, self._decoder())
         if self._unread_pipe is None:
             raise ReadingsError(f"{self.name}: a pipe can be read once")
         contents, self._unread_pipe = self._unread_pipe, None
-        return Blocks(contents, None, self._size, encoding, self._sample)
+        return Blocks(contents, None, self._size, self._decoder(), self._sample)
 
 
 class TextSource:
@@ -136,11 +148,11 @@ class TextSource:
 class Blocks:
     """An iterator over decoded text in blocks of complete lines. Use it as a context manager.
 
-    Invalid UTF-8 bytes become lone surrogates, so attribute validation rejects them later.
+    Iteration raises ReadingsError at the first block that is not in the encoding.
     """
 
     def __init__(
-        self, contents: IO[bytes], disk: IO[bytes] | None, size: int, encoding: str, sample: bytes = b""
+        self, contents: IO[bytes], disk: IO[bytes] | None, size: int, decoder: ReadingsDecoder, sample: bytes = b""
     ) -> None:
         self.too_long: set[int] = set()
         """The 1-based numbers of the lines so far that exceed LINE_BYTES_MAX. Each is yielded as an empty line."""
@@ -148,9 +160,7 @@ class Blocks:
         self._raw_file = disk
         self._size = size
         self._sample = sample
-        self._decoder = codecs.getincrementaldecoder(encoding)(
-            "surrogateescape" if encoding.startswith("utf-8") else "replace"
-        )
+        self._decoder = decoder
 
     def __enter__(self) -> Blocks:
         return self
@@ -172,7 +182,7 @@ class Blocks:
         skipping = False  # the current line is too long, so discard the rest of it
         line = 1  # number of the current line
         for chunk in self._chunks():
-            text = self._decoder.decode(chunk, not chunk)
+            text = self._decoder.decode(chunk, is_last=not chunk)
             # A final CR does not count as a line break, because it may be half of a CRLF.
             after_break = text.rfind("\n") + 1 or text.rfind("\r", 0, max(0, len(text) - 1)) + 1
             end = after_break if chunk else len(text)  # an empty chunk ends the file, and so the last line
@@ -209,41 +219,7 @@ def _is_too_long(pieces: list[str], head: str) -> bool:
         return False
     end = _LINE_END.search(head)
     line = "".join((*pieces, head[: end.end()] if end else head))
-    return len(line.encode("utf-8", "surrogatepass")) > LINE_BYTES_MAX
-
-
-def encoding_of(sample: bytes) -> str:
-    """Detect a text's encoding from its first bytes, by byte order mark or by content. The default is UTF-8.
-
-    Windows-1252 is chosen only if the sample has no UTF-8 sequences and its non-ASCII bytes look Western European.
-
-    Raises:
-        ReadingsError: The data is a ZIP file, such as an Excel workbook.
-    """
-    if sample.startswith(_ZIP):
-        raise ReadingsError("this is a workbook or another ZIP file; save the sheet as CSV")
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if sample.startswith(mark):
-            return encoding
-    if len(sample) >= 4 and b"\0" in sample[:4]:
-        if sample[0] and not sample[1]:
-            return "utf-16-le"
-        if sample[1] and not sample[0]:
-            return "utf-16-be"
-    try:
-        codecs.getincrementaldecoder("utf-8")().decode(sample)
-        return "utf-8"
-    except UnicodeDecodeError:
-        pass
-    if re.search(rb"[\xc3-\xf4][\x80-\xbf]", sample):  # partly valid UTF-8: assume that only some lines are corrupt
-        return "utf-8"
-    try:
-        text = sample.decode("cp1252")
-    except UnicodeDecodeError:
-        return "utf-8"
-    non_ascii = len(re.findall(r"[^\0-\x7f]", text))
-    western = sum(len(re.findall(r"[^\0-\x7f]", match[0])) for match in _WESTERN.finditer(text))
-    return "cp1252" if western == non_ascii and "\xff" not in text else "utf-8"
+    return len(line.encode()) > LINE_BYTES_MAX
 
 
 def blocks_of(text: str) -> Iterator[str]:

@@ -56,6 +56,7 @@ def with_devices(config: Config) -> Config:
     except ReadingsError as error:
         # The table reader suggests the options of `kittiwake replay`.
         text = re.sub(r"--decimal (.)", r'mqtt.devices.decimal: "\1"', str(error))
+        text = text.replace("--encoding", "mqtt.devices.encoding")
         text = re.sub(r"(, or say that these are names:|;) --names-in-line.*", "", text)
         raise ConfigError(f"mqtt.devices: {text}") from error
     return replace(config, mqtt=replace(config.mqtt, devices=devices))
@@ -80,7 +81,7 @@ def _read(devices: MqttDevices, string_bytes: int) -> MqttDevices:
     """Return the settings with the attributes that identify a device, and with each device's other attributes."""
     path = devices.file
     # The first pass only finds the columns, so an ambiguous number must not fail it.
-    form = CsvFile(path, TableOptions(decimal=".", keep_totals=True)).form
+    form = CsvFile(path, TableOptions(decimal=".", encoding=devices.encoding, keep_totals=True)).form
     columns = [column.name for column in form.columns if column is not None]
     names = _attribute_names(devices, columns)
     # Any other first column stays the key, because a table such as `dev_eui,station` gives devices their names.
@@ -106,7 +107,9 @@ def _read(devices: MqttDevices, string_bytes: int) -> MqttDevices:
     if "topic" in names.values() and key != "topic":
         raise ReadingsError(f"{path}: a column called topic must be the first column, or be named by mqtt.devices.key")
     as_text = tuple(column for column in columns if names[column] in (key, *COORDINATES))
-    table = CsvFile(path, TableOptions(decimal=devices.decimal, text=as_text, keep_totals=True))
+    table = CsvFile(
+        path, TableOptions(decimal=devices.decimal, text=as_text, encoding=devices.encoding, keep_totals=True)
+    )
     rows: dict[str, dict[str, Value]] = {}
     for cells in table:
         row: Publication = {names[column]: value for column, value in cells.items()}

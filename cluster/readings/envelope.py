@@ -7,6 +7,7 @@ from typing import IO, Any
 import msgspec
 
 from cluster.errors import RejectedError
+from cluster.helpers.text_files import EncodingError, decode_text
 from cluster.payloads.flattening import flattened
 from cluster.readings.tabular import LINE_BYTES_MAX
 from cluster.readings.values import ValueRefused, flatten
@@ -38,7 +39,9 @@ def read_publication(file: IO[bytes]) -> GivenPublication:
     if len(data) > LINE_BYTES_MAX:
         raise RejectedError(f"{name}: longer than {LINE_BYTES_MAX} bytes")
     try:
-        found = json.loads(data)
+        found = json.loads(decode_text(data, str(name)))
+    except EncodingError as error:
+        raise RejectedError(str(error)) from error
     except (ValueError, RecursionError) as error:
         raise RejectedError(f"{name}: not JSON: {error}") from error
     if not isinstance(found, dict):

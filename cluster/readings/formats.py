@@ -19,10 +19,11 @@ def open_readings(path: str | Path, format: str | None = None, table: TableOptio
 
     Args:
         format: One of FORMATS. By default a folder is read as Madrid's data, and a file by its extension.
-        table: Overrides for the detection of a CSV file's format.
+        table: Overrides for the detection of a CSV file's format, and the `encoding` of any file that is not UTF-8.
 
     Raises:
-        ReadingsError: The path does not exist or is not in that format, or the format cannot be detected.
+        ReadingsError: The path does not exist or is not in that format or encoding, or the format cannot be detected.
+            Iteration raises it for invalid bytes after the first 8 MiB.
     """
     path = Path(path)
     if str(path) != STDIN and not path.exists():
@@ -31,11 +32,12 @@ def open_readings(path: str | Path, format: str | None = None, table: TableOptio
         format = _guess(path)
     elif format not in FORMATS:
         raise ReadingsError(f"format {format!r} is not known; known are {', '.join(FORMATS)}")
+    encoding = None if table is None else table.encoding
     if format == "madrid":
-        return MadridYear(path)
+        return MadridYear(path, encoding)
     if path.is_dir():
         raise ReadingsError(f"{path}: is a folder; {format} is read from a file")
-    return CsvFile(path, table) if format == "csv" else JsonLinesFile(path)
+    return CsvFile(path, table) if format == "csv" else JsonLinesFile(path, encoding)
 
 
 def _guess(path: Path) -> str:

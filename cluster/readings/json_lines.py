@@ -13,21 +13,23 @@ from typing import Any, NoReturn
 from cluster.payloads.decoded import TooLargeError
 from cluster.payloads.flattening import flattened
 from cluster.payloads.splitting import parts_of
-from cluster.readings.contents import LINE_BYTES_MAX, Contents, TextSource, encoding_of, lines_of
+from cluster.readings.contents import LINE_BYTES_MAX, Contents, TextSource, lines_of
 from cluster.readings.source import DAMAGED, Publication, ReadingsError, ReadingsReport
 from cluster.readings.values import ValueRefused, flatten
 
 
 class JsonLinesFile(TextSource):
-    """A source that reads one JSON object per line. Raises ReadingsError for pretty-printed JSON."""
+    """A source that reads one JSON object per line.
 
-    def __init__(self, path: str | Path) -> None:
-        self._contents = Contents(path)
+    Raises:
+        ReadingsError: The JSON is pretty-printed, or is not in `encoding`, which is UTF-8 by default.
+    """
+
+    def __init__(self, path: str | Path, encoding: str | None = None) -> None:
+        self._contents = Contents(path, encoding)
         self.report = ReadingsReport()
         self.fraction = 0.0
-        first = self._contents.first_part()
-        self._encoding = encoding_of(first)
-        begin = first[:LINE_BYTES_MAX].decode(self._encoding, "replace").lstrip()
+        begin = self._contents.first_part()[:LINE_BYTES_MAX].lstrip()
         is_open_list = re.match(r"\[\s*(?:\{|$)", begin) and not begin.partition("\n")[0].rstrip().endswith("]")
         if is_open_list or re.match(r"\{\s*[\r\n]", begin):
             query = ".[]" if begin.startswith("[") else "."
@@ -40,7 +42,7 @@ class JsonLinesFile(TextSource):
         self.fraction = 0.0
         name = self._contents.name
         number = 0
-        with self._contents.blocks(self._encoding) as blocks:
+        with self._contents.blocks() as blocks:
             try:
                 for block in blocks:
                     self.fraction = blocks.fraction
@@ -72,7 +74,7 @@ class JsonLinesFile(TextSource):
         self.fraction = 1.0
 
 
-def readings_in_line(line: bytes | str, skipped: list[str]) -> list[Publication]:
+def readings_in_line(line: str, skipped: list[str]) -> list[Publication]:
     """Parse one line of JSON into its readings. Raises ValueRefused with the reason if it is invalid.
 
     Args:
@@ -104,13 +106,11 @@ def _reading(document: Any, skipped: list[str]) -> Publication:
     return reading
 
 
-def _parsed(line: bytes | str) -> Any:
+def _parsed(line: str) -> Any:
     try:
         return json.loads(line, parse_constant=_refuse_constant)
     except ValueRefused:
         raise
-    except UnicodeDecodeError as error:
-        raise ValueRefused("not UTF-8") from error
     except json.JSONDecodeError as error:
         raise ValueRefused(f"not JSON: {error.msg} at character {error.pos + 1}") from error
     except (ValueError, RecursionError) as error:  # too many digits for int(), or nesting too deep

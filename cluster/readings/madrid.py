@@ -32,7 +32,16 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 
-from cluster.readings.source import DAMAGED, Publication, ReadingsError, ReadingsReport, open_binary, size_bytes
+from cluster.readings.contents import LINE_BYTES_MAX, Contents, lines_of
+from cluster.readings.source import (
+    DAMAGED,
+    Publication,
+    ReadingsDecoder,
+    ReadingsError,
+    ReadingsReport,
+    open_binary,
+    size_bytes,
+)
 
 QUANTITIES: dict[int, tuple[str, str]] = {
     1: ("so2", "µg/m³"),
@@ -100,14 +109,16 @@ class MadridYear:
     """A source that reads a folder of Madrid's files, or one data file with the station list in the same folder.
 
     Raises:
-        ReadingsError: There are no stations or no data files. All other problems go into the report.
+        ReadingsError: There are no stations or no data files, or a file is not in `encoding`, which is UTF-8 by
+            default. All other problems go into the report.
     """
 
-    def __init__(self, path: str | Path) -> None:
+    def __init__(self, path: str | Path, encoding: str | None = None) -> None:
         path = Path(path)
         if not path.exists():
             raise ReadingsError(f"{path}: no such file or folder")
         self._folder = path if path.is_dir() else path.parent
+        self._encoding = encoding
         self._only = None if path.is_dir() else path
         self.report = ReadingsReport()
         self.fraction = 0.0
@@ -144,7 +155,7 @@ class MadridYear:
         stations = self._stations(report)
         files = []
         for path in [self._only] if self._only else _candidates(self._folder, report):
-            file = _inspect(path, report)
+            file = _inspect(path, report, self._encoding)
             if file is not None:
                 files.append(file)
         if not files:
@@ -158,7 +169,7 @@ class MadridYear:
     def _stations(self, report: ReadingsReport) -> _Stations:
         for path in _csv_files(self._folder):
             if path.name.lower().startswith("estaciones"):
-                return read_stations(path, report)
+                return read_stations(path, report, self._encoding)
         raise ReadingsError(f"{self._folder}: no estaciones.csv or estaciones.csv.gz, which gives the stations")
 
     def _rows_by_day(
@@ -167,7 +178,7 @@ class MadridYear:
         """Group a file's rows by day, in file order. Rows with an invalid or duplicate key are reported and skipped."""
         days: dict[date, list[_Row]] = {}
         name = file.path.name
-        for number, line in _lines(file.path, report):
+        for number, line in _lines(file.path, report, self._encoding):
             if number == 1:
                 continue
             report.rows += 1
@@ -272,26 +283,24 @@ def _candidates(folder: Path, report: ReadingsReport) -> list[Path]:
     return kept
 
 
-def _lines(path: Path, report: ReadingsReport) -> Iterator[tuple[int, str]]:
-    """Yield (line number, text) for a file's non-empty lines. A corrupt file is read up to the damage.
-
-    The data is ASCII. Decoding as Latin-1 never fails, so stray bytes surface later as invalid fields.
-    """
-    contents, disk = open_binary(path)
+def _lines(path: Path, report: ReadingsReport, encoding: str | None) -> Iterator[tuple[int, str]]:
+    """Yield (line number, text) for a file's non-empty lines. A corrupt file is read up to the damage."""
     number = 0
     try:
-        with disk, contents:
-            for number, line in enumerate(contents, 1):
-                text = line.decode("latin-1").strip("\r\n \ufeff")
-                if text.strip(";,\t"):
-                    yield number, text.removeprefix("ï»¿")
+        with Contents(path, encoding).blocks() as blocks:
+            for number, line in enumerate(itertools.chain.from_iterable(map(lines_of, blocks)), 1):
+                text = line.strip("\r\n ")
+                if number in blocks.too_long:
+                    report.trouble(path.name, number, f"longer than {LINE_BYTES_MAX} bytes")
+                elif text.strip(";,\t"):
+                    yield number, text
     except DAMAGED as error:
         report.trouble(path.name, 0, f"damaged, what follows line {number} is lost: {error}")
 
 
-def _inspect(path: Path, report: ReadingsReport) -> _File | None:
+def _inspect(path: Path, report: ReadingsReport, encoding: str | None) -> _File | None:
     """Read a file's header and first valid date. If it is not a data file, report that and return None."""
-    lines = _lines(path, report)
+    lines = _lines(path, report, encoding)
     columns = None
     with_day = itertools.islice(lines, 1_000)  # the header, and enough rows to find a valid date
     for number, line in with_day:
@@ -330,11 +339,11 @@ def separator_of(header: str) -> str:
     return max(";,\t", key=header.count)
 
 
-def read_stations(path: Path, report: ReadingsReport) -> _Stations:
-    """Read the station list (UTF-8 or Latin-1), keyed by station number. Invalid rows go into the report.
+def read_stations(path: Path, report: ReadingsReport, encoding: str | None = None) -> _Stations:
+    """Read the station list, keyed by station number. Invalid rows go into the report.
 
     Raises:
-        ReadingsError: The file is corrupt, lacks a required column, or has no valid station.
+        ReadingsError: The file is corrupt or not in the encoding, lacks a required column, or has no valid station.
     """
     contents, disk = open_binary(path)
     try:
@@ -342,10 +351,7 @@ def read_stations(path: Path, report: ReadingsReport) -> _Stations:
             data = contents.read()
     except DAMAGED as error:
         raise ReadingsError(f"{path}: damaged: {error}") from error
-    try:
-        text = data.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        text = data.decode("latin-1")
+    text = ReadingsDecoder(path, encoding).decode(data, is_last=True)
     rows = csv.reader(io.StringIO(text, newline=""), delimiter=separator_of(text.partition("\n")[0]))
     header = [name.strip().upper() for name in next(rows, [])]
     missing = [name for name in STATION_COLUMNS if name not in header]

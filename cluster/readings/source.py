@@ -10,6 +10,7 @@ from typing import IO, Protocol, cast
 
 from cluster.errors import KittiwakeError
 from cluster.helpers.quantities import plural
+from cluster.helpers.text_files import EncodingError, TextDecoder
 from cluster.language.normal import Value
 
 Publication = dict[str, Value]
@@ -19,6 +20,8 @@ TROUBLES_KEPT = 1_000
 
 DAMAGED = (OSError, EOFError, zlib.error)
 """The exceptions raised by reading a truncated or corrupt file, plain or gzipped."""
+
+ENCODING_REMEDY = "save the file as UTF-8, or name its encoding with --encoding, such as cp1252, cp1250 or utf-16"
 
 
 class ReadingsError(KittiwakeError):
@@ -121,6 +124,22 @@ def open_binary(path: Path) -> tuple[IO[bytes], IO[bytes]]:
     gzipped = disk.read(2) == b"\x1f\x8b"
     disk.seek(0)
     return (cast("IO[bytes]", gzip.open(disk, "rb")) if gzipped else disk), disk
+
+
+class ReadingsDecoder(TextDecoder):
+    """Decodes a file of readings. Raises ReadingsError, which names the option for other encodings."""
+
+    def __init__(self, path: str | Path, encoding: str | None) -> None:
+        try:
+            super().__init__(str(path), encoding, ENCODING_REMEDY)
+        except EncodingError as error:
+            raise ReadingsError(str(error)) from error
+
+    def decode(self, chunk: bytes, *, is_last: bool) -> str:
+        try:
+            return super().decode(chunk, is_last=is_last)
+        except EncodingError as error:
+            raise ReadingsError(str(error)) from error
 
 
 def size_bytes(path: Path) -> int:

@@ -34,7 +34,6 @@ from cluster.readings.rows import RowBatch, read_rows
 from cluster.readings.source import ReadingsError
 from cluster.readings.time_columns import ANY_NAME, CLOCK, DATE_OR_CLOCK, is_time_name, looks_like_time
 from cluster.readings.totals import without_totals
-from cluster.readings.values import is_unicode
 
 SEPARATORS: Final = {"\t": "tabs", ";": "semicolons", "|": "bars", ",": "commas", " ": "spaces"}
 """The supported field separators and their display names, in order of preference."""
@@ -66,7 +65,7 @@ class Row(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TableOptions:
-    """User overrides for reading a CSV file. Options that are left unset are detected."""
+    """User overrides for reading a CSV file. Options that are left unset are detected, except `encoding`."""
 
     separator: str | None = None
     decimal: str | None = None
@@ -76,13 +75,13 @@ class TableOptions:
     text: tuple[str, ...] = ()
     """Names of columns to read as text, even if they look numeric."""
     encoding: str | None = None
+    """The encoding of a file that is not UTF-8, such as `cp1250`. It also applies to formats other than CSV."""
     keep_totals: bool = False
     """Whether rows such as a final `Total` are readings."""
 
 
 @dataclass(slots=True)
 class TableForm:
-    encoding: str
     separator: str
     names_line: int
     """The 1-based line number of the header."""
@@ -106,12 +105,6 @@ class TableForm:
     def __str__(self) -> str:
         """Describe the format, such as `semicolons, decimal commas, names in line 4`; "" for plain CSV."""
         parts = []
-        if self.encoding == "cp1252":
-            parts.append("Windows-1252")
-        elif self.encoding.startswith("utf-16"):
-            parts.append("UTF-16")
-        elif not self.encoding.startswith("utf"):
-            parts.append(self.encoding)
         if self.separator != self.usual:
             parts.append(SEPARATORS.get(self.separator, f"{self.separator!r} between fields"))
         if any(column is not None and "," in column.decimal for column in self.columns):
@@ -121,7 +114,7 @@ class TableForm:
         return ", ".join([*parts, *self.notes])
 
 
-def detect_form(text: str, encoding: str, options: TableOptions, source: str) -> TableForm:
+def detect_form(text: str, options: TableOptions, source: str) -> TableForm:
     """Detect a CSV file's format from its initial text, which may end in the middle of a row.
 
     Raises:
@@ -146,7 +139,7 @@ def detect_form(text: str, encoding: str, options: TableOptions, source: str) ->
         header_at, data_at = later, later + 1 + _count_unit_rows(head, later)
     names_line, names = head[header_at]
     columns = _column_names(names, head[data_at:], options, source)
-    form = TableForm(encoding, separator, names_line, head[data_at - 1].line, [], keep_totals=options.keep_totals)
+    form = TableForm(separator, names_line, head[data_at - 1].line, [], keep_totals=options.keep_totals)
     left_out = [line for line, _ in head[header_at + 1 : data_at]]
     if left_out:
         units = zip_longest(*(row for _, row in head[header_at + 1 : data_at]), fillvalue="")
@@ -447,8 +440,6 @@ def _column_names(names: list[str], data: list[Row], options: TableOptions, sour
             raise ReadingsError(
                 f"{source}: two columns are called {name!r}, {places[name] + 1} and {index + 1}; rename one of them"
             )
-        if not is_unicode(name):
-            raise ReadingsError(f"{source}: the first row is not UTF-8")
         places[name] = index
         columns.append(name)
     while columns and columns[-1] is None:  # the rows need not repeat the header's trailing separator

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import cast
 
 from cluster.readings.cells import EMPTY, IS_NAME, Odd
-from cluster.readings.contents import LINE_BYTES_MAX, SAMPLE_BYTES, Blocks, Contents, TextSource, encoding_of, lines_of
+from cluster.readings.contents import LINE_BYTES_MAX, Blocks, Contents, TextSource, lines_of
 from cluster.readings.json_lines import JsonLinesFile
-from cluster.readings.source import Publication, ReadingsError, ReadingsReport
+from cluster.readings.source import Publication, ReadingsReport
 from cluster.readings.table_form import TableForm, TableOptions, detect_form, is_comment
 from cluster.readings.totals import label_of
 from cluster.readings.values import ValueRefused
@@ -24,25 +24,16 @@ class CsvFile(TextSource):
     """A source that reads a CSV file whose header names the attributes. `form` is the detected format.
 
     Raises:
-        ReadingsError: The file has no header, or its format is ambiguous.
+        ReadingsError: The file has no header, is not in its encoding, or its format is ambiguous.
     """
 
     def __init__(self, path: str | Path, options: TableOptions | None = None) -> None:
         options = options or TableOptions()
-        self._contents = Contents(path)
+        self._contents = Contents(path, options.encoding)
         self._name = self._contents.name
         self.report = ReadingsReport()
         self.fraction = 0.0
-        first = self._contents.first_part()
-        try:
-            encoding = options.encoding or encoding_of(first)
-            text = first.decode(encoding, "surrogateescape" if encoding.startswith("utf-8") else "replace")
-        except LookupError as error:
-            raise ReadingsError(f"{path}: {error}") from error
-        end = max(text.rfind("\n"), text.rfind("\r")) + 1
-        if len(first) >= SAMPLE_BYTES and end:
-            text = text[:end]  # drop the truncated last line
-        self.form: TableForm = detect_form(text, encoding, options, str(path))
+        self.form: TableForm = detect_form(self._contents.first_part(), options, str(path))
         if self._name.lower().removesuffix(".gz").endswith(".tsv"):
             self.form.usual = "\t"
 
@@ -54,7 +45,7 @@ class CsvFile(TextSource):
     def __iter__(self) -> Iterator[Publication]:
         self.report = ReadingsReport()
         self.fraction = 0.0
-        with self._contents.blocks(self.form.encoding) as blocks:
+        with self._contents.blocks() as blocks:
             yield from _Pass(self._name, self.form, blocks, self.report, self).publications()
         self.fraction = 1.0
 
@@ -174,8 +165,6 @@ class _Pass:
                 continue
             value = column[cell]
             if isinstance(value, Odd):
-                if value.refused:
-                    raise ValueRefused(f"attribute {column.name!r} {value.reason}")
                 if value.reason:
                     odd.append((column.name, value))
                 if value.value is None:

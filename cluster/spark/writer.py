@@ -19,6 +19,7 @@ from pyspark.sql.types import ArrayType, BinaryType, MapType, StructType
 
 from cluster.errors import SparkError
 from cluster.helpers.duration import seconds_of
+from cluster.helpers.text_files import read_text
 from cluster.spark.options import by_lower_name
 from cluster.spark.publishing import OUTAGE_S, as_published, publish_rows, publish_table
 
@@ -49,7 +50,7 @@ class _Writer:
     def _connection(self) -> dict[str, Any]:
         login = {name: self._options.get(name) for name in ("user", "ca")}
         if file := self._options.get("passwordfile"):
-            login["password"] = Path(file).read_text(encoding="utf-8").rstrip("\r\n")
+            login["password"] = read_text(Path(file)).rstrip("\r\n")
         return {**login, "timeout_s": self._timeout_s}
 
 

@@ -24,6 +24,7 @@ from msgspec import Meta
 from cluster.config import Places, Settings, settings_from
 from cluster.config.documents import ERRORS_SHOWN, problem_at
 from cluster.errors import ConfigError, FilterError
+from cluster.helpers.text_files import EncodingError, read_text
 from cluster.helpers.yaml_lines import Lines
 from cluster.language.inputs import lists_in
 from cluster.language.limits import DEFAULT_LIMITS
@@ -318,9 +319,11 @@ def _with_file[Section: (Tokens, Hook)](
     named.paths.append(str(path))
     text = unreadable = ""
     try:
-        text = path.read_text("utf-8-sig", "replace") if named.reads_files else named.last_good.get(owner, "")
+        text = read_text(path) if named.reads_files else named.last_good.get(owner, "")
     except OSError as error:
         unreadable = _located(lines, place, f"{name}: {error.strerror}")
+    except EncodingError as error:
+        unreadable = _located(lines, place, str(error))
     try:
         _check(msgspec.structs.replace(settings, **{key: text}), check, lines, section)
     except DamagedFileError as error:

@@ -56,7 +56,7 @@ def saved(rows: Rows, rng: random.Random) -> bytes:
         if rng.random() < 0.1:
             text.write(end)
     writer.writerows([[""] * len(NAMES)] * rng.randrange(3))
-    return text.getvalue().encode(rng.choice(["utf-8", "utf-8-sig", "utf-16", "cp1252"]))
+    return text.getvalue().encode(rng.choice(["utf-8", "utf-8-sig"]))
 
 
 @pytest.mark.parametrize("seed", range(60))

@@ -23,6 +23,7 @@ from cluster.client.tls import TlsError, refused
 from cluster.config import Config, TlsFiles
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.loopback import is_loopback
+from cluster.helpers.text_files import read_text
 from cluster.helpers.tls import client_context
 from cluster.users.names import INTERNAL_USER
 from cluster.users.secrets import internal_secret
@@ -67,7 +68,7 @@ def read_secret(config: Config) -> str:
             raise ConfigError(f"the store has no secret for the web page; `{login_hint(config)}` makes it")
         return stored.decode(errors="replace")
     try:
-        secret = secret_file(config).read_text(encoding="utf-8", errors="replace").strip()
+        secret = read_text(secret_file(config)).strip()
     except OSError as error:
         raise ConfigError(f"{secret_file(config)}: {error.strerror}; `{login_hint(config)}` makes it") from error
     if not secret:

@@ -36,6 +36,7 @@ from prometheus_client.registry import Collector
 from cluster.config import Metrics
 from cluster.errors import ConfigError
 from cluster.helpers.loopback import EVERYWHERE
+from cluster.helpers.text_files import read_text
 from cluster.metrics.catalogue import Kind
 from cluster.metrics.series import Series
 
@@ -62,7 +63,7 @@ def read_token(settings: Metrics) -> bytes | None:
     path = Path(settings.token_file).expanduser()
     try:
         mode = path.stat().st_mode
-        token = path.read_bytes().strip()
+        token = read_text(path).strip().encode()
     except OSError as error:
         raise ConfigError(f"metrics.token_file: {path}: {error.strerror}") from error
     if mode & (stat.S_IRWXG | stat.S_IRWXO):

@@ -35,6 +35,7 @@ from actors.broker.startup import interrupting, ray_folder
 from cluster.errors import KittiwakeError
 from cluster.helpers.loopback import is_loopback
 from cluster.helpers.resources import whole_cores
+from cluster.helpers.text_files import read_text
 
 LOOPBACK = "127.0.0.1"
 SETTINGS = {
@@ -301,7 +302,7 @@ def observing_nodes(observe: Callable[[Any], None], session: str = "") -> contex
 def _token() -> str:
     """Return the authentication token for a new instance. Its processes inherit it, so that they need no file."""
     path = os.environ.get("RAY_AUTH_TOKEN_PATH")
-    return Path(path).expanduser().read_text(encoding="utf-8").strip() if path else secrets.token_hex(32)
+    return read_text(Path(path).expanduser()).strip() if path else secrets.token_hex(32)
 
 
 def _discard_cached_token() -> None:

@@ -3,16 +3,15 @@
 from pathlib import Path
 
 from cluster.errors import ConfigError
+from cluster.helpers.text_files import read_text
 
 
 def read_secret_file(path: str | Path) -> str:
     """Return a file's text, without a byte order mark. Raises ConfigError, whose message omits the content."""
     try:
-        return Path(path).expanduser().read_text(encoding="utf-8-sig")
+        return read_text(Path(path).expanduser())
     except OSError as error:
         raise ConfigError(f"{path}: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise ConfigError(f"{path} is not UTF-8 text") from None
 
 
 def read_setting(path: str) -> str:

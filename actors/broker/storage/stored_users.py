@@ -18,6 +18,7 @@ from actors.broker.storage.shared_store import SharedStore, open_store, read_doc
 from actors.broker.storage.users_file import UsersReader, check_may_be_open
 from cluster.config import Config
 from cluster.errors import ConfigError
+from cluster.helpers.text_files import read_text
 from cluster.users.document import UsersDocument, users_from
 from cluster.users.missing import Listed, Memory
 from cluster.users.named_files import NamedFiles
@@ -90,7 +91,7 @@ def adopt_local_users(store: SharedStore, config: Config, say: Callable[[str], N
         if not is_copied:
             return stored
         UsersReader(path).read(is_strict=True)  # also checks the file's permissions
-        copied = stored.with_file(path, path.read_text(encoding="utf-8-sig"))[0]
+        copied = stored.with_file(path, read_text(path))[0]
         return msgspec.structs.replace(copied, listed=dict(ListedUsers(config).read()))
 
     stored = change_users(store, adopt)
@@ -99,7 +100,7 @@ def adopt_local_users(store: SharedStore, config: Config, say: Callable[[str], N
     for line in _unapplied(config, stored):
         say(line)
     secret = config.directory / WEB_SECRET
-    if secret.exists() and (content := secret.read_bytes().strip()):
+    if secret.exists() and (content := read_text(secret).strip().encode()):
         store.documents.setdefault(WEB_SECRET, content)
     return stored
 

@@ -25,6 +25,7 @@ from cluster.admin import Admin, acting_for
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import Stamp, replace_file, stamp_of
+from cluster.helpers.text_files import read_text
 from cluster.messages import HTTP_LISTENER, MAIN_LISTENER, SDK_LISTENER
 from cluster.rules.hints import filter_hints
 from cluster.users.document import UsersDocument, encode, read_users, users_from
@@ -56,7 +57,7 @@ class UsersReader:
         return self._path.exists()
 
     def text(self) -> str:
-        return self._path.read_text(encoding="utf-8-sig") if self.exists else ""
+        return read_text(self._path) if self.exists else ""
 
     @property
     def has_changed(self) -> bool:

@@ -14,6 +14,7 @@ from actors.services.web.portal.query import Area, MapQuery
 from actors.services.web.portal.stations import MapLimit
 from cluster.config import SHIPPED_OUTLINES, WebSettings
 from cluster.errors import ConfigError, FilterError
+from cluster.helpers.text_files import read_text
 from cluster.readings.limits import Limit, Limits, load_limits
 
 OUTLINES = Path(__file__).with_name("page") / "outlines"
@@ -127,7 +128,7 @@ def _read_outline(path: Path) -> bytes:
     try:
         if path.stat().st_size > OUTLINE_BYTES_MAX:
             raise ConfigError(f"{where}: larger than {OUTLINE_BYTES_MAX >> 20} MiB, and each visitor loads it")
-        document = msgspec.json.decode(path.read_text(encoding="utf-8-sig", errors="replace"))
+        document = msgspec.json.decode(read_text(path))
         positions = list(_positions(document))
     except OSError as error:
         raise ConfigError(f"{where}: {error.strerror}") from error

@@ -9,6 +9,7 @@ from actors.broker.monitoring.status_text import change_of
 from actors.tools.commands.failures import CommandFailure
 from actors.tools.commands.filter_argument import expand_area_files
 from actors.tools.commands.options import cluster_option, options
+from cluster.helpers.text_files import EncodingError, decode_text
 from cluster.messages.documents import OperationStatus
 
 if TYPE_CHECKING:
@@ -204,6 +205,8 @@ def named_operations(operations: list[OperationStatus]) -> tuple[tuple[str, tupl
 
 def _document(file: IO[bytes], option: str) -> Any:
     try:
-        return json.load(file)
+        return json.loads(decode_text(file.read(), file.name))
+    except EncodingError as error:
+        raise CommandFailure(f"{option}: {error}") from error
     except ValueError as error:
         raise CommandFailure(f"{option}: {file.name}: not JSON: {error}") from error

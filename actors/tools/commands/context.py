@@ -6,6 +6,7 @@ import click
 import msgspec
 
 from cluster.errors import ConnectionLostError, FilterError
+from cluster.helpers.text_files import EncodingError, decode_line
 from cluster.language import DEFAULT_LIMITS, Filter, FilterLimits, parse
 from cluster.language.context import Context, bound, changed_context, names_in, widest
 from cluster.language.text import template_of_text
@@ -75,12 +76,12 @@ async def follow_context(client: Client, stream: IO[bytes], names: set[str]) -> 
             if not line.strip():
                 continue
             try:
-                found = msgspec.json.decode(line, type=dict[str, Any])
+                found = msgspec.json.decode(decode_line(line), type=dict[str, Any])
                 values = {name: value for name, value in found.items() if name in names}
                 if values:
                     await client.set_context(values)
                     click.echo(f"context: {msgspec.json.encode(dict(client.context)).decode()}", err=True)
-            except (msgspec.DecodeError, RecursionError, UnicodeError, FilterError) as error:
+            except (msgspec.DecodeError, RecursionError, EncodingError, FilterError) as error:
                 click.echo(f"--context-from, line {number}: {error}", err=True)
             except ConnectionLostError:
                 return  # the subscription fails with the same error, which the command reports

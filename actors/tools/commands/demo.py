@@ -19,6 +19,7 @@ from cluster.messages.documents import OperationStatus
     metavar="DIR",
     help="Replay a folder in the format of Madrid's air-quality files. Default: generated readings.",
 )
+@click.option("--encoding", metavar="NAME", help="The encoding of the files in --data. Default: UTF-8.")
 @click.option(
     "--limit",
     type=click.IntRange(min=1),
@@ -44,6 +45,7 @@ from cluster.messages.documents import OperationStatus
 def demo(
     ctx: click.Context,
     data: str | None,
+    encoding: str | None,
     limit: int | None,
     report: Path | None,
     stay: bool | None,
@@ -83,7 +85,7 @@ def demo(
     open_page = _open_in_browser if opens else None
     outcome = run(
         lambda signals: whole_demo(
-            config, data, limit, signals.arm, click.echo, report, stay=stay, open_page=open_page
+            config, data, limit, signals.arm, click.echo, report, encoding=encoding, stay=stay, open_page=open_page
         ),
         fast=True,
     )

@@ -29,6 +29,7 @@ from cluster.config import LOCAL_OUTPUT, Config, OutputSettings, load_config
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import SLOWED, Fault, certificate_faults, faults_in, faults_of, verdict_lines, warnings_in
 from cluster.helpers.quantities import plural
+from cluster.helpers.text_files import EncodingError, decode_line
 from cluster.uplink.settings import BrokerSettings
 
 if TYPE_CHECKING:
@@ -333,6 +334,6 @@ def _readings(config: Config, text: bytes, topic: str | None) -> list[Reading]:
             for one in decoded
         ]
     try:
-        return [Reading(msgspec.json.decode(text, type=dict[str, Value]), time_us=now_us)]
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        return [Reading(msgspec.json.decode(decode_line(text), type=dict[str, Value]), time_us=now_us)]
+    except (msgspec.DecodeError, EncodingError) as error:
         raise CommandFailure(f"the reading is not a flat JSON object ({error}); --topic reads any payload") from None

@@ -20,6 +20,7 @@ from actors.tools.commands.running import run
 from cluster.client import Acknowledge, Client
 from cluster.errors import RejectedError
 from cluster.helpers.quantities import plural
+from cluster.helpers.text_files import EncodingError, decode_line
 from cluster.readings.contents import LINE_BYTES_MAX
 from cluster.readings.json_lines import readings_in_line
 from cluster.readings.key_template import key_of
@@ -27,6 +28,7 @@ from cluster.readings.source import Publication
 from cluster.readings.values import ValueRefused
 
 CHUNK_BYTES = 256 * 1024
+ENCODING_REMEDY = "convert the input to UTF-8, or publish it with `kittiwake replay - --encoding NAME`"
 CHUNKS_AHEAD = 4
 EXAMPLE = '{"station": "roof", "no2": 45}'
 
@@ -152,8 +154,8 @@ def _parse(lines: list[tuple[int, bytes]], counts: LineCounts) -> Iterator[Publi
             if len(line) > LINE_BYTES_MAX:
                 raise ValueRefused(f"longer than {LINE_BYTES_MAX} bytes")
             skipped: list[str] = []
-            publications = readings_in_line(line, skipped)
-        except ValueRefused as error:
+            publications = readings_in_line(decode_line(line, ENCODING_REMEDY), skipped)
+        except (ValueRefused, EncodingError) as error:
             counts.bad += 1
             click.echo(f"{counts.unit} {number}: {error}", err=True)
             continue

@@ -45,7 +45,7 @@ def table_options[Command: Callable[..., Any]](command: Command) -> Command:
             "--names-in-line", type=click.IntRange(min=1), metavar="N", help="CSV: the number of the header line."
         ),
         click.option("--text", multiple=True, metavar="COLUMN", help="CSV: read this column as text. Repeatable."),
-        click.option("--encoding", metavar="NAME", help="CSV: the character encoding, such as cp1250."),
+        click.option("--encoding", metavar="NAME", help="The file's encoding, such as cp1250. Default: UTF-8."),
         click.option("--keep-totals", is_flag=True, help="CSV: read rows such as a final Total as readings."),
     )
     return cast("Command", add_options(with_table))

@@ -72,7 +72,8 @@ def machine_unit(role: str, path: Path, up: str, reload: str) -> str:
         raise CommandFailure(f"--role needs store.url in {path}, and the HOST:PORT of Ray's head in ray.address")
     suffix = "" if int(head[1]) == RAY_PORT else f"-{head[1]}"
     name, folder = f"kittiwake-{role}{suffix}", str(path.parent).replace("%", "%%")
-    environment = [f"Environment={one}" for one in re.findall(r"^\w+=\S+", (CONFIGS / "ray.env").read_text(), re.M)]
+    ray_settings = (CONFIGS / "ray.env").read_text(encoding="utf-8")
+    environment = [f"Environment={one}" for one in re.findall(r"^\w+=\S+", ray_settings, re.M)]
     if role == "up":
         node = f"kittiwake-node{suffix}.service"
         description, dependencies = "starts the cluster", f"After={node}\nPartOf={node}"

@@ -37,6 +37,7 @@ from actors.tools.commands.user_table import read_user_table
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.quantities import plural
+from cluster.helpers.text_files import decode_text
 from cluster.readings import TableOptions
 from cluster.users.document import BAN, User, UsersDocument, attribute_error, attribute_value
 from cluster.users.editing import NEW_FILE, names_in, with_user, without_user
@@ -501,7 +502,7 @@ def _new_secret(asks: bool, accepts_weak: bool) -> tuple[StoredSecret, str | Non
     if sys.stdin.isatty():
         password: str = click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True)
     else:
-        password = sys.stdin.readline().rstrip("\r\n")
+        password = decode_text(sys.stdin.buffer.readline(), "stdin", "convert the password to UTF-8").rstrip("\r\n")
     is_weak = len(password) < PASSWORD_CHARACTERS
     if is_weak and not accepts_weak:
         raise CommandFailure(f"a password has {PASSWORD_CHARACTERS} characters at least; --weak accepts a shorter one")

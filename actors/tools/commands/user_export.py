@@ -13,6 +13,7 @@ from actors.tools.commands.options import cluster_option
 from actors.tools.commands.running import run
 from actors.tools.commands.user_change import change_stored, or_template
 from cluster.config import Config
+from cluster.helpers.text_files import read_text
 
 HEADER = "# Exported from revision {}. Cluster: {}. Keep this line, which `kittiwake user apply` checks.\n"
 _HEADER = re.compile(r"# Exported from revision (\d{1,18})\.(?: Cluster: ([a-z0-9-]+)\.)?.*\n")
@@ -44,10 +45,7 @@ def apply(file: Path, force: bool, config_path: str | None) -> None:
     the users have changed since FILE was exported, or if FILE was exported from another cluster.
     """
     config = _config_with_store(config_path)
-    try:
-        text = file.read_text(encoding="utf-8-sig")
-    except UnicodeError as error:
-        raise CommandFailure(f"{file} is not UTF-8 text") from error
+    text = read_text(file)
     header = _HEADER.match(text)
     if header and header[2] not in (None, config.name) and not force:
         raise CommandFailure(

@@ -18,7 +18,7 @@ from cluster.client import connect
 from cluster.config import Config, OutputSettings
 from cluster.errors import KittiwakeError
 from cluster.helpers.quantities import plural
-from cluster.readings import CityGenerator, Readings, open_readings
+from cluster.readings import CityGenerator, Readings, TableOptions, open_readings
 from cluster.readings.generator import READINGS_AN_HOUR
 from cluster.readings.reading import MADRID_COLUMNS
 from cluster.readings.times import Times
@@ -57,12 +57,14 @@ def delete_earlier_readings(config: Config) -> None:
         shutil.rmtree(config.directory / name, ignore_errors=True)
 
 
-def city_year(data: str | None) -> Readings:
+def city_year(data: str | None, encoding: str | None = None) -> Readings:
     """Return all of the demo's readings: those in the path `data`, or else a generated year.
 
     They include the readings that the first part of the demo has already published.
     """
-    return CityGenerator(365 * 24 * READINGS_AN_HOUR) if data is None else open_readings(data)
+    if data is None:
+        return CityGenerator(365 * 24 * READINGS_AN_HOUR)
+    return open_readings(data, table=TableOptions(encoding=encoding))
 
 
 async def go_on(

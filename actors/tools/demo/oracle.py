@@ -15,7 +15,7 @@ import sys
 import msgspec
 
 from cluster.language import parse
-from cluster.readings import CityGenerator, Readings, open_readings
+from cluster.readings import CityGenerator, Readings, TableOptions, open_readings
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -24,12 +24,13 @@ class Source(msgspec.Struct, frozen=True):
     path: str | None
     count: int = 100_000
     limit: int | None = None
+    encoding: str | None = None
 
     def open(self) -> Readings:
         """Open the readings. Raises ReadingsError."""
         if self.path is None:
             return CityGenerator(self.count if self.limit is None else self.limit)
-        return open_readings(self.path)
+        return open_readings(self.path, table=TableOptions(encoding=self.encoding))
 
 
 class Task(msgspec.Struct, frozen=True):

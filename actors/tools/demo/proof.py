@@ -115,6 +115,7 @@ async def demo(
     show: Show,
     report: Path | None = None,
     *,
+    encoding: str | None = None,
     stay: bool = False,
     open_page: Show | None = None,
 ) -> DemoOutcome:
@@ -124,6 +125,7 @@ async def demo(
         config: None runs the demo's own cluster on free ports, which starts as one process and splits early.
         data: A folder of Madrid's air-quality files, or None for generated readings.
         report: The folder in which to write the matched output, replacing that of an earlier demo.
+        encoding: That of the files in `data`, or None for UTF-8.
         stay: After a correct result, keep replaying until a signal arrives.
         open_page: Called with the web page's URL.
     """
@@ -132,7 +134,7 @@ async def demo(
     from actors.services.web.child import web_child
     from actors.services.web.listening import check_page
 
-    source = Source(data, READINGS, limit)
+    source = Source(data, READINGS, limit, encoding)
     readings = source.open()  # fail on a wrong path before anything starts
     interests: tuple[DemoSubscriber, ...] = CITY if data is None else MADRID
     has_default_config = config is None
@@ -201,7 +203,8 @@ async def demo(
                 skip = 0 if data is not None and limit is None else published
                 with suppress(asyncio.CancelledError):  # Ctrl-C is the normal way to end this part
                     grows = growth.matchers == config.layers.matchers
-                    await demo_city.go_on(config, broker, page, demo_city.city_year(data), skip, show, grows=grows)
+                    year = demo_city.city_year(data, encoding)
+                    await demo_city.go_on(config, broker, page, year, skip, show, grows=grows)
     return outcome
 
 

@@ -97,6 +97,6 @@ def _rule(line: Line, report: Report) -> AclEntry | None:
         report.add("not converted", line, f"{topic!r}: {error}")
         return None
     if not is_topic(topic.replace("+", "x").replace("#", "x")):
-        report.add("not converted", line, f"{topic!r} matches no topic: it has control characters, or is not UTF-8")
+        report.add("not converted", line, f"{topic!r} matches no topic: it has control characters")
         return None
     return AclEntry(line, access, topic)

@@ -1,11 +1,11 @@
 """Reads Mosquitto's text files into numbered lines, and collects the remarks about those lines."""
 
-import codecs
 import re
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 from cluster.errors import ConfigError
+from cluster.helpers.text_files import decode_text
 
 BLANKS: Final = " \t\f\v"
 """The white space that Mosquitto trims. Other Unicode spaces belong to the name or topic."""
@@ -64,13 +64,9 @@ def without_comment(text: str) -> str:
 
 
 def read_lines(path: Path, named_by: Line | None = None) -> list[Line]:
-    """Read a UTF-8 or UTF-16 file with any line endings. Invalid bytes become lone surrogates. Raises ConfigError."""
+    """Read a UTF-8 file with any line endings. Raises ConfigError."""
     try:
-        data = path.read_bytes()
-        if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            text = data.decode("utf-16")
-        else:
-            text = data.decode("utf-8-sig", "surrogateescape")
+        text = decode_text(path.read_bytes(), str(path))
     except (OSError, ValueError) as error:
         reason = f"{path}: {getattr(error, 'strerror', None) or error}"
         raise (ConfigError(reason) if named_by is None else named_by.error(reason)) from error

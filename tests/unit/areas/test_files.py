@@ -69,9 +69,17 @@ def test_a_file_gives_the_same_polygon_to_both_functions(read, content, remark):
     assert [zone.polygons for zone in read(content, "in_zone").values()] == [[[list(map(tuple, RING))]]]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "latin-1"])
-def test_names_survive_each_encoding(read, encoding):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_names_are_read_as_utf_8(read, encoding):
     assert [*read(collection(feature({"NOMBRE": "Chamberí"})).encode(encoding), "in_zone")] == ["Chamberí"]
+
+
+@pytest.mark.parametrize("function", ["within", "in_zone"])
+@pytest.mark.parametrize("encoding", ["cp1251", "utf-16", "utf-16-le", "utf-16-be"])
+def test_another_encoding_is_refused(read, function, encoding):
+    content = collection(feature({"name": "NAME"})).replace("NAME", "Северный").encode(encoding)
+    with pytest.raises(FilterError, match="line 1: not UTF-8 text; save the file as UTF-8"):
+        read(content, function)
 
 
 @pytest.mark.parametrize("function", ["within", "in_zone"])

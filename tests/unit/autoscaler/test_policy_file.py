@@ -267,7 +267,7 @@ def test_a_key_given_twice_is_an_error() -> None:
     ("text", "message"),
     [
         (b"a: [1, 2\nb: 3\n", r"p\.yaml:2: not YAML"),
-        (b"a: \xff", r"p\.yaml: not YAML"),
+        (b"a: \xff", r"p\.yaml:1: not UTF-8"),
         (b"? [a]\n: 1\n", r"p\.yaml:1: a key that is a list"),
         (b"a: 1\n" * (FILE_BYTES // 5 + 1), r"p\.yaml: 26214\d bytes, the limit is 262144"),
         (b"a: &a [*a]\n", "not YAML|more than"),

@@ -14,7 +14,7 @@ __all__ = ["path"]
 def imported(path, text, *options, encoding="utf-8"):
     file = path.parent.parent / "list.csv"
     file.write_bytes(text.encode(encoding))
-    return user("import", str(file), *options)
+    return user("import", str(file), *options, *(() if "utf-8" in encoding else ("--encoding", encoding)))
 
 
 @pytest.mark.parametrize(
@@ -35,6 +35,17 @@ def test_a_list_is_read_as_people_save_it(path, text, encoding):
     }
     rows = csv.DictReader(result.stdout.splitlines())
     assert [parse_secret(users[row["user"]].secrets[0]).matches(row["secret"]) for row in rows] == [True, True]
+
+
+@pytest.mark.parametrize("command", [("add", "b", "--role", "publisher"), ("list",), ("remove", "a")])
+@pytest.mark.parametrize("encoding", ["utf-16", "cp1250"])
+def test_a_users_file_that_is_not_utf_8_is_refused_and_kept(path, command, encoding):
+    assert user("add", "a", "--role", "publisher").exit_code == 0
+    path.write_bytes(content := f"# Plzeň\n{path.read_text()}".encode(encoding, "replace"))
+    result = user(*command)
+    assert result.exit_code
+    assert "users.yaml:1: not UTF-8 text; save the file as UTF-8" in result.stderr
+    assert path.read_bytes() == content
 
 
 def test_an_import_can_be_repeated_and_keeps_secrets_and_comments(path):

@@ -139,7 +139,7 @@ def test_as_json(tmp_path: Path) -> None:
         ("", "not JSON"),
         ("{", "not JSON"),
         ("[1]", "not a JSON object"),
-        (b"\xff\xfe{", "not JSON"),
+        (b"\xff\xfe{", "not UTF-8"),
         ('{"attributes": {"a": 1}, "sequence": "7"}', "Expected `int`"),
         ('{"attributes": {"a": 1}, "publisher": "roof"}', "one of them is missing"),
         ('{"a": ' + "[" * 100_000, "not JSON"),

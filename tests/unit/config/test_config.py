@@ -226,7 +226,7 @@ def test_all_wrong_keys_and_types_are_reported_together(tmp_path: Path) -> None:
     ("text", "word"),
     [
         (b"layers: [", "not YAML"),
-        (b"\xff\xfe\x00", "not YAML"),
+        (b"\xff\xfe\x00", "not UTF-8"),
         (b"a: &a [*a]", "a"),
         (b"!!python/object/apply:os.system ['true']", "not YAML"),
         (b"- 1", "write a section"),

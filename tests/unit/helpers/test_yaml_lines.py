@@ -108,7 +108,13 @@ def test_a_key_given_twice_names_both_lines() -> None:
         lines("a: {x: 1}\nb: 2\na: {y: 2}\n")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_encodings(encoding: str) -> None:
     found: Any = Lines("ort: Köln\r\n".encode(encoding), "s.yaml").value
     assert found == {"ort": "Köln"}
+
+
+@pytest.mark.parametrize(("encoding", "line"), [("cp1252", 2), ("utf-16", 1), ("utf-16-le", 1)])
+def test_another_encoding_is_refused(encoding: str, line: int) -> None:
+    with pytest.raises(ConfigError, match=f"s.yaml:{line}: not UTF-8 text; save the file as UTF-8"):
+        Lines("a: 1\r\nort: Köln\r\n".encode(encoding), "s.yaml")

@@ -28,13 +28,21 @@ def load(tmp_path):
     [
         "station,lat,lon,site\n007,40.423,-3.712,León\n8,,,\n",
         "\ufeffStation;Latitude;Longitude;site\r\n007;40,423;-3,712;León\r\n;;;\r\n",
-        "Our sensors\n\nstation\tLAT\tlng\tsite\n 007 \t40.423 N\t3.712° W\tLeón\n8\t1\t2\tx\n".encode("utf-16"),
-        "station;lat;lon;site\n007;\"40°25'22.8\"\"N\";3º 42' 43,2'' W;León\n".encode("cp1252"),
+        "Our sensors\n\nstation\tLAT\tlng\tsite\n 007 \t40.423 N\t3.712° W\tLeón\n8\t1\t2\tx\n",
+        "station;lat;lon;site\n007;\"40°25'22.8\"\"N\";3º 42' 43,2'' W;León\n",
     ],
 )
 def test_files_as_people_save_them(load, table):
     found = load(table).attributes("air/007", b'{"no2":1,"lat":0}')
     assert found == {"no2": 1, "station": "007", "site": "León", "topic": "air/007", **ROOF}
+
+
+@pytest.mark.parametrize(("encoding", "line"), [("cp1250", 2), ("utf-16", 1)])
+def test_another_encoding_must_be_named(load, encoding, line):
+    table = "station,site\n7,Plzeň střed\n".encode(encoding)
+    with pytest.raises(ConfigError, match=rf"s.csv:{line}: not UTF-8 text; .* with mqtt.devices.encoding"):
+        load(table)
+    assert load(table, f"{{file: s.csv, encoding: {encoding}}}").attributes("air/7", b"{}")["site"] == "Plzeň střed"
 
 
 def test_the_identifier_may_come_from_the_payload_or_be_the_topic(load):

@@ -196,8 +196,10 @@ def test_stations_in_latin_1_and_bad_rows(tmp_path: Path) -> None:
         (STATIONS + "5;Sin lugar;x;;;1;UT;;\n4;Otra vez;x;3º 1' 1''O;40º 1' 1''N;1;UT;;\n").encode("latin-1")
     )
     report = ReadingsReport()
-    assert sorted(read_stations(path, report)) == [4, 35, 47]
+    assert sorted(read_stations(path, report, "latin-1")) == [4, 35, 47]
     assert [trouble.line for trouble in report.troubles] == [5, 6]
+    with pytest.raises(ReadingsError, match=r"estaciones.csv:\d: not UTF-8 text; .*--encoding"):
+        read_stations(path, report)
 
 
 def test_hours_follow_the_clock_of_madrid() -> None:

@@ -26,7 +26,6 @@ def test_csv(tmp_path: Path) -> None:
         b",,,\r\n"
         b"x,1e999,true,y\r\n"
         b'y,3,true,"two\nlines"\r\n'
-        b"z,3,true,\xff\r\n"
         b"Le\xc3\xb3n,4,true,last"
     )
     readings = CsvFile(path)
@@ -38,9 +37,8 @@ def test_csv(tmp_path: Path) -> None:
     ]
     assert [str(trouble) for trouble in readings.report.troubles] == [
         "a.csv:4: 2 fields where the first row has 4",
-        "a.csv:9: attribute 'note' is not UTF-8",
     ]
-    assert (readings.report.rows, readings.report.published, readings.report.unused_rows) == (6, 4, 2)
+    assert (readings.report.rows, readings.report.published, readings.report.unused_rows) == (5, 4, 1)
     assert readings.fraction == 1.0
     assert len(list(readings)) == 4
 
@@ -91,7 +89,7 @@ def test_json_lines(tmp_path: Path) -> None:
     path = tmp_path / "a.jsonl"
     long = b'{"a": "' + b"x" * LINE_BYTES_MAX + b'"}\n'
     path.write_bytes(
-        b'{"a": 1, "b": {"c": null, "d": {"e": 18446744073709551615}}}\n\n' + long + b'bad\n{"a": "\xff"}\n{"z": true}'
+        b'{"a": 1, "b": {"c": null, "d": {"e": 18446744073709551615}}}\n\n' + long + b'bad\n{"a": NaN}\n{"z": true}'
     )
     readings = JsonLinesFile(path)
     assert list(readings) == [{"a": 1, "b.c": None, "b.d.e": 2**64 - 1}, {"z": True}]
@@ -133,7 +131,7 @@ def test_serial_dates_are_refused_as_times(tmp_path: Path) -> None:
 def test_json_lines_as_windows_saves_them(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "a.jsonl"
     path.write_bytes('{"ort": "Köln"}\r\n{"ort": "Łódź"}\r\n'.encode(encoding))
-    assert list(JsonLinesFile(path)) == [{"ort": "Köln"}, {"ort": "Łódź"}]
+    assert list(JsonLinesFile(path, None if "utf-8" in encoding else encoding)) == [{"ort": "Köln"}, {"ort": "Łódź"}]
 
 
 @pytest.mark.parametrize("text", ['[{"a": 1},\n{"a": 2}]', '[\n  {"a": 1}\n]', '{\n  "a": 1\n}'])

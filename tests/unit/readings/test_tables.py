@@ -10,7 +10,7 @@ import pytest
 from cluster.language import parse
 from cluster.readings import CsvFile, ReadingsError, TableOptions
 from cluster.readings.cells import Column, ColumnKind, Evidence, Odd, kind_of
-from cluster.readings.contents import BLOCK_BYTES, LINE_BYTES_MAX, SAMPLE_BYTES, encoding_of
+from cluster.readings.contents import BLOCK_BYTES, LINE_BYTES_MAX, SAMPLE_BYTES
 
 
 def read(tmp_path: Path, text: str | bytes, /, **options: object) -> CsvFile:
@@ -272,17 +272,11 @@ def test_options_decide(
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "cp1252"])
 def test_encodings(tmp_path: Path, encoding: str) -> None:
     text = "straße;größe (µg/m³);°C\r\nKöln, Süd;45,5;-3\r\nCorrèze;8;4\r\n"
-    readings = read(tmp_path, text.encode(encoding))
+    readings = read(tmp_path, text.encode(encoding), encoding=None if "utf-8" in encoding else encoding)
     assert list(readings) == [
         {"straße": "Köln, Süd", "größe (µg/m³)": 45.5, "°C": -3},
         {"straße": "Corrèze", "größe (µg/m³)": 8, "°C": 4},
     ]
-    assert ("Windows-1252" in readings.read_as) is (encoding == "cp1252")
-
-
-@pytest.mark.parametrize("data", ["Москва".encode("cp1251"), "København".encode() + b"\xf8", b"a,\xff", b"\x81"])
-def test_bytes_that_may_be_anything_stay_utf8(data: bytes) -> None:
-    assert encoding_of(data) == "utf-8"
 
 
 # Further on in a file ------------------------------------------------------------------------------------------------

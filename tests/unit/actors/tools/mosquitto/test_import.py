@@ -72,13 +72,12 @@ def test_the_command_writes_files_that_load_and_never_overwrites(tmp_path: Path)
     "saved",
     [
         lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"),
-        lambda text: text.replace("\n", "\r\n").encode("utf-16"),
         lambda text: text.replace("\n", "\r").rstrip().encode(),
         lambda text: "".join(
             f"  {line.replace(' ', chr(9), 1) if ':' not in line else line} \t\n" for line in text.splitlines()
         ).encode(),
         lambda text: (
-            b"  # caf\xe9\n" + text.replace("/safe", "/safe  # private").replace("1883", "1883 # lan").encode()
+            "  # café\n".encode() + text.replace("/safe", "/safe  # private").replace("1883", "1883 # lan").encode()
         ),
     ],
 )
@@ -87,6 +86,16 @@ def test_files_as_people_save_them_give_the_same_result(saved: Callable[[str], b
     for path in tmp_path.iterdir():
         path.write_bytes(saved(path.read_text()))
     assert convert(tmp_path / "mosquitto.conf").files == expected
+
+
+def test_a_file_that_is_not_utf_8_is_refused(tmp_path: Path) -> None:
+    converted(tmp_path)
+    for path in list(tmp_path.iterdir()):
+        content = path.read_bytes()
+        path.write_bytes(b"\n# caf\xe9\n" + content)
+        with pytest.raises(ConfigError, match=f"{path.name}:2: not UTF-8 text; save the file as UTF-8"):
+            convert(tmp_path / "mosquitto.conf")
+        path.write_bytes(content)
 
 
 @pytest.mark.parametrize(
