@@ -192,7 +192,13 @@ async def running_uplink(
             store.close()
             raise
 
-    store, machine = await asyncio.to_thread(load)
+    loading = asyncio.create_task(asyncio.to_thread(load))
+    try:
+        store, machine = await asyncio.shield(loading)
+    except asyncio.CancelledError:
+        with contextlib.suppress(Exception):  # the thread goes on, and would leave the outbox open and locked
+            (await loading)[0].close()
+        raise
     machine.damage = store.damage
     with contextlib.closing(store), ThreadPoolExecutor(1) as thread:
         uplink = RunningUplink(machine, source_dialer, destination_dialer, thread, path.parent)

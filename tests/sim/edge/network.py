@@ -2,6 +2,7 @@
 
 import contextlib
 import sqlite3
+import weakref
 from collections import deque
 from itertools import count
 from pathlib import Path
@@ -135,7 +136,8 @@ class MemoryStore(OutboxFile):
 
     def __init__(self):
         self._path = Path("/dev/null/outbox")  # so that no report of damage is written
-        database = sqlite3.connect(":memory:", isolation_level=None)
+        database = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
+        weakref.finalize(self, database.close)  # it stands for a disk, which outlives the uplink's processes
         database.executescript(LAYOUT.script)
         seal(database, LAYOUT, CommitRecord(1, 1))
         keep_totals(database, LAYOUT)
