@@ -170,7 +170,7 @@ async def test_phones_get_their_choice_and_the_end_follows_the_start_across_a_re
         assert list((await broker.admin.end_sink_sessions([]))["ended"]) == [sinks.PUSH_CLIENT_ID]
     token = service.requests[-1].headers["Authorization"].removeprefix("vapid t=").removesuffix(f", k={key}")
     public = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), decoded(key))
-    claims = jwt.decode(token, public, ["ES256"], audience=f"http://127.0.0.1:{service.port}")
+    claims = jwt.decode(token, jwt.Key.load(public, "ES256"), audience=f"http://127.0.0.1:{service.port}")
     assert (claims["sub"], retained) == ("mailto:air@city.example", [])
 
 

@@ -41,7 +41,7 @@ def judge(text: str = "", **settings: Any) -> TokenValidator:
 
 def token(name: str = "ES", algorithm: str = "ES256", kid: str | None = "one", **claims: Any) -> str:
     said = {name: value for name, value in (CLAIMS | claims).items() if value is not None}
-    return jwt.encode(said, key(name), algorithm, headers=None if kid is None else {"kid": kid})
+    return jwt.encode(said, jwt.Key.load(key(name), algorithm), headers=None if kid is None else {"kid": kid})
 
 
 def unsigned(header: dict[str, Any], signature: str = "") -> str:

@@ -20,6 +20,6 @@ def test_a_prefix_of_the_issuer_is_another_issuer():
 def test_a_token_signed_with_a_short_rsa_key_is_refused():
     key = rsa.generate_private_key(65537, 1024)
     with warnings.catch_warnings(action="ignore"):  # PyJWT warns when signing with such a short key
-        signed = jwt.encode(CLAIMS, key, "RS256")
+        signed = jwt.encode(CLAIMS, jwt.Key.load(key, "RS256"))
     with pytest.raises(TokenError, match="1024 bits"):
         judge(keys(json.loads(RSAAlgorithm.to_jwk(key.public_key())))).validate(signed, NOW_S * 1000)

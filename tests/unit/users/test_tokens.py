@@ -62,7 +62,7 @@ def test_a_token_ends_to_the_second() -> None:
 def test_the_token_does_not_choose_how_it_is_checked() -> None:
     text = keys(public("ES", "ES256", kid="one"), public("RS", "RS256", kid="two"), {"kty": "oct", "k": "c2VjcmV0"})
     made = judge(text)
-    forged = jwt.encode(CLAIMS, "c" * 64, "HS256", headers={"kid": "one"})
+    forged = jwt.encode(CLAIMS, jwt.Key.load("c" * 64, "HS256"), headers={"kid": "one"})
     for sent in (
         *(unsigned({"alg": "none"}), unsigned({"alg": "None", "kid": "one"}), unsigned({"alg": "ES256", "kid": "one"})),
         *(forged, token("ES of others"), token("RS", "RS384", "two"), token("RS", "RS256", "one")),

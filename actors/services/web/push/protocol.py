@@ -50,8 +50,9 @@ class PushSender:
     def __init__(self, settings: WebPush, secret: bytes) -> None:
         self._contact = settings.contact
         self.allowed = AllowedUrls(settings.endpoints)
-        self._key = ec.derive_private_key(int.from_bytes(hmac.digest(secret, b"push signature", "sha256")) >> 1, CURVE)
-        point = self._key.public_key().public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
+        key = ec.derive_private_key(int.from_bytes(hmac.digest(secret, b"push signature", "sha256")) >> 1, CURVE)
+        self._key = jwt.Key.load(key, "ES256")
+        point = key.public_key().public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
         self.public_key = base64.urlsafe_b64encode(point).decode().rstrip("=")
         self._sender = WebhookSender(TIMEOUT_S, accepted_statuses=GONE, refused_statuses=SEE_OTHER)
         self._authorization = lru_cache(256)(self._sign)  # Apple asks for at most one new token an hour
@@ -85,7 +86,7 @@ class PushSender:
 
     def _sign(self, origin: str, hour: int) -> str:
         claims = {"aud": origin, "exp": (hour + 12) * 3600, "sub": self._contact}
-        return f"vapid t={jwt.encode(claims, self._key, 'ES256')}, k={self.public_key}"
+        return f"vapid t={jwt.encode(claims, self._key)}, k={self.public_key}"
 
 
 def encrypt(plain: bytes, address: PushAddress, key: ec.EllipticCurvePrivateKey, salt: bytes) -> bytes:
