@@ -25,7 +25,11 @@ from cluster.messages import ClientBytes, ClientClosed, ClientConnected, ClientR
 from tests.support.waiting import WAIT_LIMIT_S, until
 
 pytestmark = pytest.mark.skipif(not polling.IS_AVAILABLE, reason="needs epoll")
-BAD_RECORD = "TLS error: decryption failed or bad record mac"
+BAD_RECORD = (
+    "TLS error: record layer failure"
+    if ssl.OPENSSL_VERSION_INFO >= (3, 2)
+    else "TLS error: decryption failed or bad record mac"
+)
 
 
 class Port:
