@@ -74,6 +74,9 @@ def pytest_collection():
     try:
         return (yield)
     finally:
+        if hypothesis := sys.modules.get("hypothesis"):
+            # Its first use looks for the owner of its random generator, and would not find a frozen one.
+            hypothesis.find(hypothesis.strategies.none(), lambda _: True)
         gc.freeze()
         gc.set_threshold(20_000)
 
