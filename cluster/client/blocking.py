@@ -16,7 +16,7 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from concurrent.futures import CancelledError
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, Self, Unpack
 
 from cluster.client.address import OMITTED_URL, Connector
 from cluster.client.blocking_source import BlockingSource
@@ -37,17 +37,12 @@ from cluster.client.threads import CallbackThread
 from cluster.client.tls import FilePath
 from cluster.errors import ConfigError, ConnectionLostError, RejectedError
 from cluster.helpers.duration import Duration, seconds_of
+from cluster.interest.cards import SourceCard
+from cluster.language import Fit
+from cluster.language.filter import FilterLike
 from cluster.language.values import ValueLike
+from cluster.rules.keywords import AnyRuleKeywords
 from cluster.wire.frames import DefinedCondition
-
-if TYPE_CHECKING:
-    from typing import Self, Unpack
-
-    from cluster.interest.cards import SourceCard
-    from cluster.language import Fit
-    from cluster.language.filter import FilterLike
-    from cluster.rules.keywords import AnyRuleKeywords
-
 
 TAKE_MAX = 256
 """Notifications fetched from the event loop at once, unless `take` asks for more.

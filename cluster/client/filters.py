@@ -1,15 +1,19 @@
 """Convert a filter in any form, and its optional rule, to the text that is sent to the broker."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from cluster.errors import FilterError
+from cluster.language import as_filter
+from cluster.language.context import names_in
+from cluster.language.filter import FilterLike
+from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.replay_clauses import PastKeywords, past_of, split_past, with_past
-
-if TYPE_CHECKING:
-    from cluster.language.filter import FilterLike
+from cluster.language.text import filter_and_rule
+from cluster.language.zones import has_zones, join_zones, split_zones
+from cluster.rules.keywords import query_of
 
 THEN = "then"
 
@@ -18,7 +22,6 @@ def filter_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -> st
     """Return the text of a subscription, as `definition_text` does. It cannot have zones."""
     text = definition_text(filter, rule)
     if "in_zone" in text:  # checked here, because the zones can exceed a frame, which would close the connection
-        from cluster.language.zones import has_zones
         from cluster.rules.subscription import ZONES_NEED_CONDITION
 
         if has_zones(text):
@@ -52,8 +55,6 @@ def _with_rule(filter: FilterLike, rule: Mapping[str, Any]) -> str:
     if isinstance(filter, str) and not rule:
         return filter
     # Imported lazily, so that applications with only text filters never load the parser.
-    from cluster.language import as_filter
-
     if isinstance(filter, str):
         text, written = split_rule(filter)
     else:
@@ -63,9 +64,6 @@ def _with_rule(filter: FilterLike, rule: Mapping[str, Any]) -> str:
             spelling, written = {key: value for key, value in filter.items() if key != THEN}, filter[THEN]
         text = as_filter(spelling).text
     if rule:
-        from cluster.language.zones import join_zones, split_zones
-        from cluster.rules.keywords import query_of
-
         if written and rule.keys() == {"lifetime"}:
             return f"{text} {THEN} {written} {query_of(**rule).text}"
         if written:
@@ -122,8 +120,6 @@ def split_rule(text: str) -> tuple[str, str]:
     """Split a subscription's text into its filter and its rule. The rule is "" if absent or if parsing fails."""
     if THEN not in text.lower():
         return text, ""
-    from cluster.language.text import filter_and_rule
-
     try:
         plain, _ = split_past(text)
         _, begin = filter_and_rule(plain)
@@ -143,14 +139,11 @@ def has_past(text: str) -> bool:
 def has_names(text: str) -> bool:
     if "$" not in text:
         return False
-    from cluster.language.context import names_in
-
     return bool(names_in(text))
 
 
 def rule_warning(text: str) -> str:
     """Return a warning about the rule of a condition that the broker has accepted, or ""."""
-    from cluster.language.limits import WIDEST_LIMITS
     from cluster.rules.hints import rule_hint
     from cluster.rules.subscription import read_subscription
 

@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from cluster.client.channel import Channel
 from cluster.client.core.inbox import Inbox
@@ -16,12 +16,9 @@ from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
 from cluster.helpers.duration import seconds_of
 from cluster.interest.cards import SourceCard
 from cluster.interest.selection import Selection
-from cluster.language.filter import read_filter
+from cluster.language.filter import FilterLike, read_filter
 from cluster.language.limits import DEFAULT_LIMITS, WIDEST_LIMITS, counted_bytes
 from cluster.rules.parsed import RULES
-
-if TYPE_CHECKING:
-    from cluster.language.filter import FilterLike
 
 ROTATE_S = 600
 

@@ -4,56 +4,66 @@ They let editors complete a rule's keywords, and type checkers reject invalid co
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol, Required, TypedDict, Unpack, overload
+from typing import Protocol, Required, TypedDict, Unpack, overload
 
-if TYPE_CHECKING:
-    from cluster.client.streams import Initial, Policy
-    from cluster.helpers.duration import Duration
-    from cluster.language.filter import FilterLike
-    from cluster.language.replay_clauses import PastKeywords
-    from cluster.rules import keywords
+from cluster.client.streams import Initial, Policy
+from cluster.helpers.duration import Duration
+from cluster.language.filter import FilterLike
+from cluster.language.replay_clauses import PastKeywords
+from cluster.rules import keywords
 
-    class _Delivery(TypedDict, total=False):
-        """The keywords that every subscription accepts."""
 
-        policy: Policy
-        initial: Initial
-        wakes: bool
-        keep: bool
+class _Delivery(TypedDict, total=False):
+    """The keywords that every subscription accepts."""
 
-    class _Plain(_Delivery, PastKeywords, total=False):
-        lifetime: Duration | None
+    policy: Policy
+    initial: Initial
+    wakes: bool
+    keep: bool
 
-    class _When(_Delivery, keywords.WhenKeywords): ...
 
-    class _Silent(_Delivery, keywords.SilentKeywords): ...
+class _Plain(_Delivery, PastKeywords, total=False):
+    lifetime: Duration | None
 
-    class _Top(_Delivery, keywords.TopKeywords): ...
 
-    class _AtMost(_Delivery, keywords.AtMostKeywords): ...
+class _When(_Delivery, keywords.WhenKeywords): ...
 
-    class _Show(_Delivery, keywords.ShowKeywords): ...
 
-    class _Every(_Delivery, keywords.EveryKeywords): ...
+class _Silent(_Delivery, keywords.SilentKeywords): ...
 
-    class _Only(_Delivery, keywords.OnlyKeywords): ...
 
-    class _Group(_Delivery, total=False):
-        group: Required[str]
-        per: str | Sequence[str] | None
-        durable: bool
-        partitions: int | None
-        manual_ack: bool
-        max_deliver: int | None
-        expires: Duration | None
-        handling_time: Duration | None
-        replace: bool
+class _Top(_Delivery, keywords.TopKeywords): ...
 
-    class _Sources(_Delivery, keywords.AnyRuleKeywords, total=False):
-        sources: Required[int]
-        prefer: str | None
-        rotate: Duration
-        identify: str | None
+
+class _AtMost(_Delivery, keywords.AtMostKeywords): ...
+
+
+class _Show(_Delivery, keywords.ShowKeywords): ...
+
+
+class _Every(_Delivery, keywords.EveryKeywords): ...
+
+
+class _Only(_Delivery, keywords.OnlyKeywords): ...
+
+
+class _Group(_Delivery, total=False):
+    group: Required[str]
+    per: str | Sequence[str] | None
+    durable: bool
+    partitions: int | None
+    manual_ack: bool
+    max_deliver: int | None
+    expires: Duration | None
+    handling_time: Duration | None
+    replace: bool
+
+
+class _Sources(_Delivery, keywords.AnyRuleKeywords, total=False):
+    sources: Required[int]
+    prefer: str | None
+    rotate: Duration
+    identify: str | None
 
 
 class SubscribeMethod[Result](Protocol):

@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 import msgspec
 
@@ -23,12 +23,12 @@ from cluster.client.publisher import Acknowledge, PublishingClient
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError, RejectedError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.helpers.timeouts import time_limit
+from cluster.interest.announcement import Announcement, described, is_varying
+from cluster.interest.cards import encode_details
+from cluster.language.filter import Filter, parse
+from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.values import plain_value
 from cluster.wire.frames import LEASE_MS_MAX, Advertise, InterestChanged
-
-if TYPE_CHECKING:
-    from cluster.interest.announcement import Announcement
-    from cluster.language.filter import Filter
 
 # A lease must also run out while the device is suspended, which Linux's monotonic clock does not count.
 _clock = partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
@@ -196,8 +196,6 @@ class Source:
             RefusedError: The source is closed.
             ConnectionLostError: The client has ended.
         """
-        from cluster.interest.cards import encode_details
-
         self._check_open()
         merged = self._details | _flat({**(details or {}), **named})
         card = encode_details(merged)
@@ -238,9 +236,6 @@ class Source:
 
     def _announce(self, attributes: dict[str, Any]) -> None:
         # Imported lazily, so that applications without sources never load the filter language.
-        from cluster.interest.announcement import Announcement, described, is_varying
-        from cluster.language.filter import Filter
-
         filter = Filter.from_tree(described(attributes))
         optional = [name for name, value in attributes.items() if is_varying(value)]
         self._attributes = attributes
@@ -376,9 +371,6 @@ def _flat(attributes: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
 
 
 def _interest_of(answer: InterestChanged | None) -> Interest:
-    from cluster.language.filter import parse
-    from cluster.language.limits import WIDEST_LIMITS
-
     if answer is None:
         return Interest()
     return Interest(answer.wanted, parse(answer.filter, WIDEST_LIMITS) if answer.filter else None, known=True)

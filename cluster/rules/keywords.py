@@ -5,11 +5,13 @@ combinations.
 """
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Required
+from typing import Any, Required
+from zoneinfo import ZoneInfo
 
 from cluster.errors import FilterError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.language import tree
+from cluster.language.builder import Expression
 from cluster.language.replay_clauses import PastKeywords
 from cluster.rules.durations import SECOND
 from cluster.rules.expression_parser import COUNTED_UNITS, ExpressionParser, checked_duration
@@ -17,12 +19,7 @@ from cluster.rules.parsed import OPTIONS, RULES, ExpectedKeys, ParsedRule, check
 from cluster.rules.parser import CONDITIONS, COUNTS, NAMES, OPTION_WORDS, SPANS, TIMES, parse_option
 from cluster.rules.spans import zone_named
 
-if TYPE_CHECKING:
-    from zoneinfo import ZoneInfo
-
-    from cluster.language.builder import Expression
-
-    Condition = str | Expression
+Condition = str | Expression
 
 
 class TimeKeywords(PastKeywords, total=False):

@@ -255,7 +255,7 @@ def wire_protocol():
 def _signature(node):
     node = copy.deepcopy(node)
     node.args.args = [argument for argument in node.args.args if argument.arg not in {"self", "cls"}]
-    returns = f" -> {ast.unparse(node.returns)}" if node.returns else ""
+    returns = f" -> {ast.unparse(node.returns).removeprefix('builtins.')}" if node.returns else ""
     prefix = "async " if isinstance(node, ast.AsyncFunctionDef) else ""
     parameters = re.sub(r"(?<=[\w\]])=", " = ", ast.unparse(node.args))
     if len(prefix + node.name + parameters + returns) > 110:

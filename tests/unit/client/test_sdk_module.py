@@ -1,5 +1,6 @@
 """The `kittiwake` module exports everything that applications need."""
 
+import annotationlib
 import inspect
 import pkgutil
 import re
@@ -33,7 +34,9 @@ def test_what_its_functions_take_and_return_can_be_named():
         members = inspect.getmembers(offered, inspect.isfunction) if inspect.isclass(offered) else [(name, offered)]
         for member, function in members:
             if not member.startswith("_") and inspect.isfunction(function):
-                words = re.findall(r"\b[A-Z]\w+", " ".join(map(str, function.__annotations__.values())))
+                inspect.signature(function)  # as frameworks do, which fails for a name that only type checkers import
+                written = annotationlib.get_annotations(function, format=annotationlib.Format.STRING)
+                words = re.findall(r"\b[A-Z]\w+", " ".join(written.values()))
                 missing |= {(f"{name}.{member}", word) for word in words if word not in {*kittiwake.__all__, *others}}
     assert not missing
 

@@ -211,15 +211,14 @@ def test_editors_know_what_goes_together(rule: str) -> None:
     """The keyword types allow the same combinations as query validation, and each has a `subscribe` overload."""
     name = "".join(word.capitalize() for word in rule.split("_")) + "Keywords"
     known = getattr(keywords, name)
-    needed = {word for word, kind in known.__annotations__.items() if "Required[" in str(kind)}
-    assert needed == {rule, *NEEDED.get(rule, ())}
+    assert known.__required_keys__ == {rule, *NEEDED.get(rule, ())}
     common = ("ordered", "at", "late", "shared", "lifetime", "since", "before", "warm", "partial")
     assert set(known.__annotations__) == {rule, *OPTIONS[rule], *common}
     # A protocol has no implementation to pass, and the overloads are registered by name.
     method = SimpleNamespace(__module__=SubscribeMethod.__module__, __qualname__="SubscribeMethod.__call__")
     accepted = [one.__annotations__["options"] for one in typing.get_overloads(method)]
     (options,) = re.findall(rf"class (\w+)\(_Delivery, keywords.{name}\)", inspect.getsource(signatures))
-    assert accepted.count(f"Unpack[{options}]") == 1
+    assert accepted.count(typing.Unpack[getattr(signatures, options)]) == 1
 
 
 @pytest.mark.parametrize(
