@@ -1,13 +1,12 @@
 """Measure how publishers and subscribers are affected while a layer grows, shrinks or is replaced.
 
-    uv run python -m bench.scaling --from 1-1-1 --to 1-3-1 --strategy waves --strategy stop_swap --plot scaling.png
+    uv run python -m bench.scaling --from 1-1-1 --to 1-3-1 --strategy waves --strategy all_at_once --plot a.png
 
 This repeats the E-SilboPS paper's experiment, with an open-loop load. A size is written as [connection points-]access
 points-matchers-exit points, and `3x2` means three matchers with two copies each. Each subscribe request of
 `--subscribe-rate` is followed by an unsubscribe one second later.
 
-`stop_swap` approximates the paper's protocol, but pauses matching only for the switch, not while key groups are copied.
-The paper reports a pause of 490 ms and a flush of 98 ms on four cores.
+The paper's protocol pauses matching during a change. It reports a pause of 490 ms and a flush of 98 ms on four cores.
 
 Latency is reported before, during and after the change, by scheduled send time. The time during the change is split
 into `start` (starting processes) and `moving`. `longest_gap_ms` is the longest pause in deliveries while a notification

@@ -128,8 +128,6 @@ def results_of(
         "notifications_per_second": round(float(within(all_of.arrival, before).sum()) / (before[1] - before[0]), 1),
         "lowest_bin_before_per_s": lowest_bin(all_of.arrival, before),
         "lowest_bin_per_s": lowest_bin(all_of.arrival, during),
-        "parked_publications_max": observed.parked.get("parked_publications_most", 0),
-        "parked_subscriptions_max": observed.parked.get("parked_subscriptions_most", 0),
         "subscribe_ack_before_ms": acks(before),
         "subscribe_ack_ms": acks(during),
         "subscribe_ack_moving_ms": acks(moving),

@@ -59,7 +59,6 @@ class Observed:
     end: float = 0.0
     operation: dict[str, Any] = field(default_factory=dict)
     steps: list[tuple[float, dict[str, Any]]] = field(default_factory=list)
-    parked: dict[str, int] = field(default_factory=dict)
     cores_before: dict[str, float] = field(default_factory=dict)
     """The CPU load in cores of each broker process, each load generator and the whole machine, before scaling."""
 
@@ -194,7 +193,6 @@ async def execute(broker: Any, observed: Observed, strategy: str, timeout_s: flo
         assert operation["number"] == number, "somebody else scales this cluster"
         observed.operation = operation
         observed.steps += [(now, step) for step in steps_over(operation)[len(observed.steps) :]]
-        _record_parked(observed, status)
         if operation["state"] != "running" or now - observed.requested > timeout_s:
             observed.done = now
             return
@@ -218,13 +216,6 @@ async def wait_before(broker: Any, generators: Generators, observed: Observed, s
     passed = time.monotonic() - begin
     observed.cores_before = {name: round((cpu_s(pid) - used[name]) / passed, 2) for name, pid in pids.items()}
     observed.cores_before["machine"] = round((busy_s() - busy) / passed, 2)
-
-
-def _record_parked(observed: Observed, status: ClusterStatus) -> None:
-    for row in status["members"]:
-        for name, value in (row.get("counters") or {}).items():
-            if name.startswith("parked_"):
-                observed.parked[name] = max(observed.parked.get(name, 0), value)
 
 
 async def drive(
@@ -261,7 +252,6 @@ async def drive(
                         await execute(broker, observed, strategy, options.timeout)
                         await asyncio.sleep(max(options.seconds_after, HEARTBEAT_S))
                         observed.end = time.monotonic()
-                        _record_parked(observed, await broker.admin.status())
                         if observed.operation["state"] != "done":
                             break
                     traffic = await generators.finish(begin, subscribe_s)

@@ -20,6 +20,8 @@ REMOVED = (
     RemovedSetting("processes", "follows", "delete it; busy_cores is always compared with the load"),
     RemovedSetting("rebalancing", "follow_keys", "delete it; it had no effect"),
     RemovedSetting("forecast", "raise_only", "delete it; a forecast never lowers a size"),
+    RemovedSetting("transitions", "strategy", "write waves or all_at_once", value="stop_swap"),
+    RemovedSetting("transition", "strategy", "write waves or all_at_once", value="stop_swap"),
 )
 
 

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from cluster.config import OFFERED_STRATEGIES, STRATEGIES, Config
+from cluster.config import STRATEGIES, Config
 from cluster.config.ports import ports_of_slot_zero
 from cluster.coordinator.budgets import QUEUES, QUOTAS, RETAINED, Budgets
 from cluster.coordinator.operations import MERGE, Operations
@@ -33,7 +33,7 @@ from cluster.coordinator.target import (
     worker_target,
 )
 from cluster.coordinator.waves import Waves
-from cluster.messages import ACCESS_POINT, CONNECTION_POINT, DATA_LAYERS, MATCHER, Log, Peer
+from cluster.messages import CONNECTION_POINT, DATA_LAYERS, MATCHER, Log, Peer
 from cluster.view import KEY_GROUPS, View
 from cluster.view.assignment import arrange, group_moves, moved_groups
 
@@ -262,7 +262,7 @@ class ScaleRequests:
         counts = {name: value for name, value in arguments.items() if name not in ("strategy", "replace")}
         strategy = arguments.get("strategy") or shared.settings.strategy
         if strategy not in STRATEGIES:
-            raise TargetError(f"unknown strategy {strategy!r}; expected one of {', '.join(OFFERED_STRATEGIES)}")
+            raise TargetError(f"unknown strategy {strategy!r}; expected one of {', '.join(STRATEGIES)}")
         replaced = arguments.get("replace") or []
         if not counts and not replaced:
             raise TargetError("the request names no layer; expected for example matchers=3")
@@ -277,13 +277,7 @@ class ScaleRequests:
         wanted = self._resized(present._replace(slots=present.slots | {CONNECTION_POINT: order}), counts, replaced)
         if len(wanted.slots[CONNECTION_POINT]) < fewest:
             raise TargetError(obstacle)
-        if strategy == "stop_swap" and wanted.slots[ACCESS_POINT] != list(shared.view.access_points):
-            # Two access points could release one client's buffered subscription changes out of order.
-            raise TargetError("stop_swap cannot change the number of access points; use waves")
         slots = wanted.slots[CONNECTION_POINT]
-        if strategy == "stop_swap" and len(shared.view.access_points) > 1 and slots != present.slots[CONNECTION_POINT]:
-            strategy = "waves"  # for the same reason: the clients change their access points
-            shared.out.append(Log("stop_swap cannot reassign the access points, so the strategy is waves"))
         self._check_leavers(slots, shrinks=len(slots) < len(present.slots[CONNECTION_POINT]))
         return wanted, strategy
 

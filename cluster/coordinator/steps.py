@@ -113,8 +113,7 @@ class Steps:
         shared.persist()
         peers = tuple(sorted({member.peer for member in (*before.members, *view.members)}))
         self._operations.attach_transition()
-        stops = self._operations.running and shared.stored.strategy == "stop_swap"
-        shared.transition = Transition(before, view, peers, stops, shared.now_ms)
+        shared.transition = Transition(before, view, peers, shared.now_ms)
         shared.out += shared.transition.start()
 
     def resume(self, peers: tuple[Peer, ...], reason: str) -> None:
@@ -125,7 +124,7 @@ class Steps:
         if undecided:
             self.abandon(reason)
             after = View(Epoch(shared.stored.epoch), before.members, before.owners)
-        shared.transition = Transition(before, after, peers, park=False, now_ms=shared.now_ms)
+        shared.transition = Transition(before, after, peers, shared.now_ms)
         shared.out += shared.transition.abort(()) if undecided else shared.transition.commit()
 
     @property

@@ -160,6 +160,8 @@ def decode_state(data: bytes) -> StoredState:
     stored = msgspec.msgpack.decode(data, type=StoredState)
     if len(msgspec.msgpack.decode(data, type=list[msgspec.Raw])) <= StoredState.__struct_fields__.index("deleted"):
         stored.finds_quantities = False  # no release that wrote so few fields found any
+    if stored.strategy == "stop_swap":  # a removed strategy, whose operation may still be unfinished
+        stored.strategy = "waves"
     return stored
 
 

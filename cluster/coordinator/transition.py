@@ -66,8 +66,6 @@ class Transition:
     after: View
     peers: tuple[Peer, ...]
     """The processes of the old and the new cluster view, plus any others that must learn the outcome."""
-    park: bool
-    """Whether access points buffer traffic until the commit (the `stop_swap` strategy)."""
     now_ms: int
     phase: TransitionPhase = TransitionPhase.PREPARING
     waiting: set[Peer] = field(default_factory=set)  # the slices whose reply this phase still needs
@@ -108,7 +106,7 @@ class Transition:
     def copy(self) -> list[Instruction]:
         """Start the COPYING phase, in which matchers and exit points transfer state to its new owners."""
         copiers = [peer for peer in self.peers if peer.layer in (MATCHER, EXIT_POINT)]
-        begin = Begin(self.epoch, self.park)
+        begin = Begin(self.epoch)
         recipients = [peer for peer in self.peers if peer.layer in (ACCESS_POINT, EXIT_POINT)]
         return self._enter(TransitionPhase.COPYING, copiers, begin, recipients)
 

@@ -41,11 +41,6 @@ class Begin(Message, frozen=True, array_like=True, tag=42, gc=False):
     """Coordinator to access points and exit points: start copying the subscriptions and publisher state that move."""
 
     epoch: int
-    park: bool
-    """Whether access points hold back traffic until the view change ends.
-
-    This applies to subscription changes, and to traffic for the new view.
-    """
 
 
 class Mark(Message, frozen=True, array_like=True, tag=43, gc=False):

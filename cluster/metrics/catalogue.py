@@ -535,13 +535,6 @@ STATE = (
         "Parts of batches that are waiting for a matcher's result or for an earlier part.",
     ),
     _gauge("view_epoch", (*_ALL, COORDINATOR), "The epoch (number) of the slice's current view."),
-    _gauge(
-        "parked",
-        ACCESS_POINT,
-        "Publications and subscription changes held back during a view change. Only `stop_swap` does this.",
-        {"publications": "parked_publications", "subscriptions": "parked_subscriptions"},
-        label="what",
-    ),
 )
 
 CLUSTER = (

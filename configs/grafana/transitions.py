@@ -1,7 +1,7 @@
 """The dashboard for view changes and recoveries."""
 
 from configs.grafana.boards import Board, Panel, Query, Row
-from configs.grafana.promql import MARKS, greatest, grown, mean, quantiles, rate, total
+from configs.grafana.promql import MARKS, greatest, grown, mean, quantiles, rate
 
 RECENT = "5m"
 """The query window. View changes are rare, so a shorter window would usually be empty."""
@@ -111,20 +111,12 @@ COST = Row(
                 Query(grown("moved_groups_total", window="1m"), "key groups"),
                 Query(grown("moved_subscriptions_total", window="1m"), "subscriptions"),
             ),
-            width=8,
         ),
         Panel(
             "Moved bytes",
             "Bytes of the subscriptions copied to another matcher within a minute.",
             (Query(grown("moved_bytes_total", window="1m"), "bytes"),),
             unit="bytes",
-            width=8,
-        ),
-        Panel(
-            "Parked",
-            "Publications and subscription changes held back by the strategy `stop_swap`.",
-            (Query(total("parked", by="what"), "{{what}}"),),
-            width=8,
         ),
     ),
 )

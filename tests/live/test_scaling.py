@@ -63,7 +63,7 @@ def test_several_layers_are_spread_over_the_nodes_at_once_and_leave_nothing_ther
             members = (await broker.status())["members"]
             assert len(members) == 7
             assert len({parent(row["pid"]) for row in members}) == 3, "the slices are spread over the nodes"
-            await scale(broker, matchers=1, exit_points=1, strategy="stop_swap")
+            await scale(broker, matchers=1, exit_points=1, strategy="all_at_once")
             await scale(broker, access_points=1)
             for layer in ("matcher", "exit_point", "access_point"):
                 assert await slots(broker, layer) == [0]

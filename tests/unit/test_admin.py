@@ -7,10 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from actors.broker.clients import admin_client
-from actors.broker.startup.run_files import RunFile
 from cluster.admin import Admin, Question
-from cluster.config import STOP_SWAP_STOPS
 from cluster.errors import KittiwakeError
 from cluster.messages import Answer, OperatorRequest, Status, StatusRequest
 from cluster.testing import LocalCluster
@@ -45,19 +42,6 @@ async def test_scale_asks_for_what_is_given_and_waits_for_the_end() -> None:
     assert operation == {"number": 2, "state": "done"}
     target = {"matchers": 3, "exit_points": 2, "strategy": "waves"}
     assert coordinator.asked == [("scale", target)] + [("transitions", {})] * 4
-
-
-def test_one_sentence_explains_what_stop_swap_stops(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    for strategy in ("stop_swap", "waves"):
-        operation = {"number": 1, "state": "running", "strategy": strategy}
-        coordinator = Coordinator({"operation": 1}, {"operations": [operation]})
-        monkeypatch.setattr(admin_client, "_ask", lambda run, request, to=coordinator: to.ask(request))
-        admin = admin_client.admin_of(RunFile("", 0, "", 0, "", []))
-        assert asyncio.run(admin.scale(matchers=3, wait=False)) == operation
-    (sentence,) = caplog.messages
-    assert sentence == STOP_SWAP_STOPS
 
 
 @conversation
@@ -140,7 +124,7 @@ async def test_a_local_cluster_scales_while_it_is_used() -> None:
         steps: list[dict[str, Any]] = [
             {"matchers": 3, "exit_points": 2, "access_points": 2},
             {"replace": [("matcher", 0)], "strategy": "all_at_once"},
-            {"matchers": 1, "exit_points": 1, "strategy": "stop_swap"},
+            {"matchers": 1, "exit_points": 1, "strategy": "waves"},
         ]
         for step in steps:
             scaling = asyncio.create_task(cluster.admin.scale(**step))

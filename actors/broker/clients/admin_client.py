@@ -22,11 +22,11 @@ from actors.broker.startup.run_record import locate
 from actors.broker.storage.database import StoreError
 from actors.broker.storage.lease import ClusterEnded, find_coordinator
 from cluster.admin import Admin, Question
-from cluster.config import STOP_SWAP_STOPS, Config, LaneSettings
+from cluster.config import Config, LaneSettings
 from cluster.errors import KittiwakeError
 from cluster.helpers.timeouts import time_limit
 from cluster.messages import COORDINATOR_PEER, OPERATOR, Answer, Status
-from cluster.messages.documents import ClusterStatus, OperationStatus
+from cluster.messages.documents import ClusterStatus
 from cluster.wire.codec import decode_message, encode_message
 from cluster.wire.lane import Lane
 
@@ -42,11 +42,10 @@ class _NotSent(ConnectionError):
     """The connection failed before the request was sent, so repeating the request is safe."""
 
 
-def admin_of(run: RunFile, *, warns: bool = True, config: Config | None = None) -> Admin:
+def admin_of(run: RunFile, *, config: Config | None = None) -> Admin:
     """Return an `Admin` client for the cluster that wrote this `run.json`. Its methods raise KittiwakeError.
 
     Args:
-        warns: Log a warning when a scaling operation uses the `stop_swap` strategy, which interrupts service.
         config: The cluster's configuration, which lets the client follow a coordinator that has moved.
     """
 
@@ -74,7 +73,7 @@ def admin_of(run: RunFile, *, warns: bool = True, config: Config | None = None) 
                 why = f"{run.host}:{run.port}: {why}{lookup_failure or advice}"
             raise KittiwakeError(f"the coordinator of {run.name!r} does not answer: {why}") from error
 
-    return Admin(ask, _warn, by=account()) if warns else Admin(ask, by=account())
+    return Admin(ask, by=account())
 
 
 def _relocate(config: Config, run: RunFile) -> RunFile:
@@ -87,17 +86,12 @@ def _relocate(config: Config, run: RunFile) -> RunFile:
     return run
 
 
-def _warn(operation: OperationStatus) -> None:
-    if operation["strategy"] == "stop_swap":
-        log.warning(STOP_SWAP_STOPS)
-
-
 def open_admin(config: Config) -> Admin:
     """Return an `Admin` client for the running cluster with this configuration.
 
-    The client logs no warnings, because commands print their own. Raises KittiwakeError if the cluster is not running.
+    Raises KittiwakeError if the cluster is not running.
     """
-    return admin_of(run_file_of(config), warns=False, config=config)
+    return admin_of(run_file_of(config), config=config)
 
 
 def run_file_of(config: Config) -> RunFile:

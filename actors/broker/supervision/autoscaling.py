@@ -30,7 +30,6 @@ from autoscaler.model.fitted import FittedCapacity
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_check import contradictions
 from autoscaler.stages.forecast import PolicyForecast
-from cluster.config import STOP_SWAP_STOPS
 from cluster.config.changes import POLICY
 from cluster.config.documents import key_of
 from cluster.coordinator.machine import Coordinator
@@ -231,9 +230,6 @@ class Autoscaling:
             return
         self._operation = msgspec.json.decode(answer.document)["operation"]
         self._controller.accepted(self._operation)
-        operation = self._machine.operation(self._operation)
-        if operation is not None and operation.strategy == "stop_swap":
-            log.warning(STOP_SWAP_STOPS)
 
     def _follow(self) -> None:
         if self._operation is None:

@@ -14,7 +14,7 @@ from actors.tools.commands.failures import Interrupted
 from actors.tools.commands.operations import describe_history, describe_operation, describe_plan
 from actors.tools.commands.options import cluster_option, completing, json_option, options
 from actors.tools.commands.running import run
-from cluster.config import OFFERED_STRATEGIES, STOP_SWAP_STOPS, STRATEGIES
+from cluster.config import STRATEGIES
 from cluster.messages.documents import Document
 
 if TYPE_CHECKING:
@@ -74,7 +74,6 @@ change_options = options(
     click.option(
         "--strategy",
         type=click.Choice(STRATEGIES),
-        metavar=f"[{'|'.join(OFFERED_STRATEGIES)}]",
         help="Move subscriptions in steps or all at once. Default: as in the configuration.",
     ),
     click.option("--plan", is_flag=True, help="Show the plan without executing it."),
@@ -152,8 +151,6 @@ def _change(
         _show(ask(config_path, lambda admin: admin.plan(**change)), describe_plan, as_json)
         return
     operation = ask(config_path, lambda admin: admin.scale(**change, wait=False))
-    if operation["strategy"] == "stop_swap":
-        click.echo(f"kittiwake: {STOP_SWAP_STOPS}", err=True)
     if not no_wait and operation["state"] == "running":
         number = operation["number"]
         click.echo(f"kittiwake: operation {number}: {changes(operation['former'], operation['wanted'])}", err=True)

@@ -36,7 +36,7 @@ from cluster.messages import (
     SubscriptionChange,
     Switch,
 )
-from cluster.view import View, key_group
+from cluster.view import View
 from tests.support.cluster.views import prepare, view
 
 CP0, CP3, CP5 = (Peer(CONNECTION_POINT, slot) for slot in (0, 3, 5))
@@ -76,9 +76,9 @@ class Bench:
         assert self.tell(COORDINATOR_PEER, prepare(self.after)) == []
         return self
 
-    def begin(self, *, park: bool = False) -> Bench:
+    def begin(self) -> Bench:
         self.prepare()
-        assert self.tell(COORDINATOR_PEER, Begin(2, park)) == [Broadcast(self.both(), Mark(2))]
+        assert self.tell(COORDINATOR_PEER, Begin(2)) == [Broadcast(self.both(), Mark(2))]
         return self
 
     def both(self) -> tuple[Peer, ...]:
@@ -210,7 +210,7 @@ def test_a_batch_is_closed_where_the_epoch_changes() -> None:
 def test_a_mark_closes_the_batch_and_keeps_the_epoch() -> None:
     bench = Bench().prepare()
     bench.publish(2)
-    batch, mark = bench.tell(COORDINATOR_PEER, Begin(2, False))
+    batch, mark = bench.tell(COORDINATOR_PEER, Begin(2))
     assert batches([batch]) == [(1, [0, 1], 1, 2)]
     assert mark == Broadcast((M0, M1, M2), Mark(2))
     bench.publish(1)
@@ -219,7 +219,7 @@ def test_a_mark_closes_the_batch_and_keeps_the_epoch() -> None:
 
 def test_a_repeated_commit_is_answered_again_and_does_nothing() -> None:
     bench = Bench().begin()
-    assert bench.tell(COORDINATOR_PEER, Begin(2, False)) == [], "one mark"
+    assert bench.tell(COORDINATOR_PEER, Begin(2)) == [], "one mark"
     bench.tell(COORDINATOR_PEER, Commit(2))
     assert bench.tell(COORDINATOR_PEER, Commit(2)) == [Send(COORDINATOR_PEER, EpochDone(2))]
     bench.tell(COORDINATOR_PEER, Retire(2))
@@ -229,7 +229,7 @@ def test_a_repeated_commit_is_answered_again_and_does_nothing() -> None:
 
 def test_messages_of_other_epochs_are_nothing() -> None:
     bench = Bench().prepare()
-    for message in (Begin(3, False), Commit(3)):
+    for message in (Begin(3), Commit(3)):
         assert bench.tell(COORDINATOR_PEER, message) == []
     assert bench.tell(CP0, Switch(3, [])) == []
     bench.begin()
@@ -313,48 +313,6 @@ def test_a_view_is_not_retired_before_the_switch_nor_aborted_after_it() -> None:
 # The paper's protocol ----------------------------------------------------------------------------------------------
 
 
-def test_stop_swap_parks_changes_from_the_mark_and_publications_from_the_switch() -> None:
-    bench = Bench().begin(park=True)
-    moves = owned(1, 2)
-    assert bench.change(moves) == []
-    assert bench.change(owned(0, 0), by=CP3) == []
-    bench.publish(2)
-    assert bench.drain() == [(1, [0, 1], 1, 2)], "publications go on until the switch"
-    bench.tell(COORDINATOR_PEER, Commit(2))
-    bench.publish(3)
-    bench.publish(1, by=CP3)
-    assert bench.drain() == []
-    gauges = bench.machine.gauges()
-    assert (gauges["parked_subscriptions_most"], gauges["parked_publications_most"]) == (2, 4)
-    out = bench.tell(COORDINATOR_PEER, Retire(2))
-    assert out == [
-        Send(M2, ApplyChanges(2, 0, [change(1, moves)])),
-        Send(M0, ApplyChanges(2, 3, [change(2, owned(0, 0))])),
-        Send(COORDINATOR_PEER, Settled(2)),
-    ]
-    assert bench.drain() == [(2, [0, 1, 2], 1, 4)]
-    assert bench.change(moves) == [(M2, 2)], "nothing is parked any more"
-
-
-def test_stop_swap_releases_what_was_parked_at_an_abort_too() -> None:
-    bench = Bench().begin(park=True)
-    moves = owned(1, 2)
-    bench.change(moves)
-    out = bench.tell(COORDINATOR_PEER, Abort(2))
-    assert out == [Send(M1, ApplyChanges(1, 0, [change(1, moves)])), Send(COORDINATOR_PEER, Settled(2))]
-    assert bench.change(moves) == [(M1, 1)]
-
-
-def test_waves_park_nothing() -> None:
-    bench = Bench().begin()
-    bench.change(owned(1, 2))
-    bench.publish(5)
-    bench.leave()
-    gauges = bench.machine.gauges()
-    assert (gauges["parked_subscriptions_most"], gauges["parked_publications_most"]) == (0, 0)
-    assert key_group(owned(1, 2)) >= 2048
-
-
 def test_a_newcomer_updates_both_owners_without_having_received_begin() -> None:
     """Once the change is decided, clients can reach a new access point before Begin does. Its Mark is not awaited."""
     after = view(2, connection_points=(0, 3), access_points=(4, 6), matchers=(0, 1, 2), exit_points=(0,))
@@ -363,4 +321,4 @@ def test_a_newcomer_updates_both_owners_without_having_received_begin() -> None:
     assert bench.change(owned(1, 2, after)) == [(M1, 1), (M2, 1)]
     assert bench.applied(M1, 1) == []
     assert bench.applied(M2, 1) == [Send(CP0, Changed([1], 1))]
-    assert bench.tell(COORDINATOR_PEER, Begin(2, False)) == []
+    assert bench.tell(COORDINATOR_PEER, Begin(2)) == []

@@ -149,7 +149,7 @@ def test_the_plot_is_drawn(tmp_path: Path) -> None:
     due = np.arange(100) / 50
     runs = [
         scaling_plot.StrategyRun(name, due, due + 0.01, 0.0, 0.5, 1.5, 2.0, [Span(0, "copy", 0.75, 1.25)])
-        for name in ("waves", "stop_swap")
+        for name in ("waves", "all_at_once")
     ]
     scaling_plot.draw(runs, "a title", tmp_path / "plot.png")
     assert (tmp_path / "plot.png").read_bytes().startswith(b"\x89PNG")
@@ -388,7 +388,7 @@ def figures() -> dict[str, Any]:
 
 def test_results_have_the_keys_of_the_specification(figures: dict[str, Any]) -> None:
     wanted = (
-        "delay_before_ms delay_during_ms longest_gap_ms parked_publications_max parked_subscriptions_max "
+        "delay_before_ms delay_during_ms longest_gap_ms "
         "subscribe_ack_ms groups_moved groups_minimum duration_s phases_s lost doubled out_of_order oracle_differences"
     )
     assert set(wanted.split()) <= set(figures)
@@ -446,8 +446,8 @@ def test_what_others_print_is_not_among_the_json(
 
 
 def test_tables_show_the_results(figures: dict[str, Any]) -> None:
-    text = comparison([figures, figures | {"strategy": "stop_swap", "lost": 3}])
-    assert text.splitlines()[0].split() == ["waves", "stop_swap"]
+    text = comparison([figures, figures | {"strategy": "all_at_once", "lost": 3}])
+    assert text.splitlines()[0].split() == ["waves", "all_at_once"]
     assert ["lost", "0", "3"] in [one.split() for one in text.splitlines()]
     assert ["phases_s", "prepare", "4", "4"] in [one.split() for one in text.splitlines()]
 

@@ -792,16 +792,6 @@ def test_scale_need_not_wait(admin: FakeAdmin) -> None:
     assert "running, 64 of at least 2730 key groups moved" in result.stdout
 
 
-def test_stop_swap_is_not_offered_and_reports_what_it_stops(admin: FakeAdmin, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "stop_swap" not in kittiwake("scale", "--help").output
-    monkeypatch.setitem(RUNNING, "strategy", "stop_swap")
-    result = kittiwake("scale", "matchers=3", "--strategy", "stop_swap", "--no-wait")
-    assert result.exit_code == 0
-    (line,) = [line for line in result.stderr.splitlines() if "stop_swap" in line]
-    assert "pauses subscription changes" in line
-    assert admin.asked[0][1]["strategy"] == "stop_swap"
-
-
 def test_scale_plans(admin: FakeAdmin) -> None:
     result = kittiwake("scale", "matchers=4", "--plan")
     assert admin.asked == [("plan", {"matchers": 4, "strategy": None})]

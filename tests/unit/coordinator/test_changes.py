@@ -128,22 +128,19 @@ def test_a_whole_shrinkage_ends_with_the_leavers_process_stopped() -> None:
     assert control.operation()["groups_moved"] == 4096 - 4096 * 2 // 3 - 1 == 1365
 
 
-@pytest.mark.parametrize("strategy", ["waves", "all_at_once", "stop_swap"])
+@pytest.mark.parametrize("strategy", ["waves", "all_at_once"])
 def test_several_layers_change_in_one_operation_and_back(strategy: str) -> None:
     control = Control(layers()).serve()
     former = slots_of(control.machine._shared.view)  # type: ignore[arg-type]
-    access_points = 1 if strategy == "stop_swap" else 3
-    control.ask("scale", matchers=4, exit_points=2, access_points=access_points, connection_points=2, strategy=strategy)
+    control.ask("scale", matchers=4, exit_points=2, access_points=3, connection_points=2, strategy=strategy)
     control.settle()
-    begins = [one.message for one in control.take() if isinstance(one, Send) and isinstance(one.message, Begin)]
-    assert {begin.park for begin in begins} == {strategy == "stop_swap"}
     operation = control.operation()
     assert (operation["state"], operation["strategy"]) == ("done", strategy)
     assert operation["groups_moved"] == operation["groups_minimum"] == 3072
     assert len(operation["steps"]) == (3 if strategy == "waves" else 1)
     assert [len(control.slots(layer)) for layer in (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT)] == [
         2,
-        access_points,
+        3,
         4,
         2,
     ]
@@ -733,7 +730,7 @@ def test_a_plan_changes_nothing() -> None:
             b'{"strategy":"slowly","matchers":2}',
             "unknown strategy 'slowly'; expected one of waves, all_at_once",
         ),
-        ("scale", b'{"strategy":"stop_swap","access_points":2}', "stop_swap cannot change the number of access points"),
+        ("scale", b'{"strategy":"stop_swap","matchers":2}', "expected one of waves, all_at_once"),
         ("scale", b'{"brokers":2}', "unknown layer 'brokers'"),
         ("plan", b'{"matchers":0}', "matchers is 0; expected a whole number from 1 to 2047"),
         ("plan", b'{"replace":[["matcher",4]]}', "matcher 4 is not in the cluster"),
@@ -825,3 +822,18 @@ def test_after_an_abort_the_groups_stay_where_they_are() -> None:
 def test_a_replacement_that_is_none_is_refused(replace: str) -> None:
     control = Control(layers()).serve()
     assert control.raw("scale", f'{{"replace":{replace}}}'.encode()).error
+
+
+@pytest.mark.parametrize("cold", [False, True])
+def test_a_state_that_was_stored_in_the_middle_of_a_stop_swap_opens_and_finishes(cold: bool) -> None:
+    control = Control(layers()).serve()
+    control.ask("scale", matchers=3, strategy="all_at_once")
+    while control.machine._shared.transition is None:
+        assert control.answer()
+    shared = control.machine._shared
+    shared.stored.strategy = "stop_swap"
+    shared.persist()
+    control._sort(control.machine._pop_instructions())
+    control = control.restart(cold=cold).serve()
+    control.settle()
+    assert (len(control.slots(MATCHER)), control.machine._shared.stored.strategy) == (3, "waves")

@@ -332,14 +332,10 @@ async def test_a_drain_does_not_wait_for_the_processes_that_ray_still_lists_on_a
         ("waves", 128 << 10, "all_at_once"),
         ("waves", (128 << 10) + 1, "waves"),
         ("all_at_once", 1 << 30, "all_at_once"),
-        ("stop_swap", 0, "all_at_once"),
-        ("stop_swap", 1 << 30, "waves"),
     ],
 )
 @conversation
-async def test_a_drain_moves_few_subscriptions_at_once_and_never_stops_the_traffic(
-    monkeypatch, configured, subscription_bytes, strategy
-):
+async def test_a_drain_moves_few_subscriptions_at_once(monkeypatch, configured, subscription_bytes, strategy):
     monkeypatch.setattr(Waves, "subscription_bytes", lambda waves: subscription_bytes)
     async with Site(monkeypatch, transitions=Transitions(strategy=configured)) as site:
         await site.admin.drain("ip-b", wait=False)

@@ -32,8 +32,8 @@ MATCHERS = tuple(Peer(MATCHER, slot) for slot in range(3))
 PEERS = (AP, CP, EP, *MATCHERS)
 
 
-def transition(park: bool = False) -> Transition:
-    return Transition(BEFORE, AFTER, PEERS, park, 1_000)
+def transition() -> Transition:
+    return Transition(BEFORE, AFTER, PEERS, 1_000)
 
 
 def told(out: list[Instruction]) -> tuple[list[Peer], Message]:
@@ -58,7 +58,7 @@ def test_the_phases_in_their_order() -> None:
     machine = transition()
     assert told(machine.start()) == (list(PEERS), AFTER.prepare())
     assert answer(machine, PEERS, Prepared(5)) is TransitionPhase.PREPARING
-    assert told(machine.copy()) == ([AP, EP], Begin(5, False))
+    assert told(machine.copy()) == ([AP, EP], Begin(5))
     assert machine.waiting == {EP, *MATCHERS}, "access points have nothing to copy"
     assert answer(machine, (*MATCHERS, EP), Ready(5, 10, 1000)) is TransitionPhase.COPYING
     assert (machine.entries, machine.bytes) == (40, 4000)
@@ -71,12 +71,6 @@ def test_the_phases_in_their_order() -> None:
     assert answer(machine, PEERS, Settled(5)) is TransitionPhase.RETIRING
     assert (machine.phase, machine.over, machine.decided) == (TransitionPhase.COMMITTED, True, True)
     assert (machine.epoch, machine.groups) == (5, 2048)
-
-
-def test_the_aligned_protocol_is_asked_for_at_the_beginning() -> None:
-    machine = transition(park=True)
-    machine.start()
-    assert told(machine.copy())[1] == Begin(5, True)
 
 
 def test_answers_of_other_phases_and_epochs_count_for_nothing() -> None:

@@ -108,7 +108,7 @@ class Bench:
         return self.tell(Peer(MATCHER, self.before.matchers[0]), StreamEnd(1, access_point, sequence))
 
     def begin(self) -> list[Instruction]:
-        return self.tell(COORDINATOR_PEER, Begin(2, False))
+        return self.tell(COORDINATOR_PEER, Begin(2))
 
     def states(self, slot: int, *states: PublisherState, last: bool = False) -> list[Instruction]:
         return self.tell(Peer(EXIT_POINT, slot), PublisherStates(2, list(states), last))

@@ -242,7 +242,7 @@ async def test_layers_grow_and_shrink_under_traffic() -> None:
         steps: list[Any] = [
             {"matchers": 3, "exit_points": 2},
             {"access_points": 2, "strategy": "all_at_once"},
-            {"replace": [("matcher", 1), ("exit_point", 0)], "strategy": "stop_swap"},
+            {"replace": [("matcher", 1), ("exit_point", 0)], "strategy": "all_at_once"},
             {"matchers": 1, "exit_points": 1, "access_points": 1},
         ]
         for step in steps:

@@ -156,7 +156,7 @@ def test_what_an_access_point_had_gathered_and_waited_for_is_discarded() -> None
 def test_an_access_point_gives_up_a_view_change_with_a_recovery() -> None:
     bench = Access()
     bench.tell(COORDINATOR_PEER, prepare(view(2, connection_points=(0, 1), access_points=(0, 1), matchers=(0, 1, 2))))
-    bench.tell(COORDINATOR_PEER, Begin(2, False))
+    bench.tell(COORDINATOR_PEER, Begin(2))
     bench.recover(3)
     assert bench.tell(CP0, Switch(2, [])) == [], "void"
     assert bench.tell(COORDINATOR_PEER, Commit(2)) == []
