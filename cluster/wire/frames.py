@@ -212,8 +212,7 @@ class Publish(Frame, frozen=True, array_like=True, tag=2, gc=False):
     keys: list[str] = []
     """The key under which each publication is retained ("" for none), or an empty list if none has one.
 
-    A publication replaces the retained message with the same key, from any publisher. Requires `valid_for_ms` and
-    `Welcome.replaces`.
+    A publication replaces the retained message with the same key, from any publisher. Requires `valid_for_ms`.
     """
 
 
@@ -234,7 +233,7 @@ class Original(Frame, frozen=True, array_like=True, tag=27, gc=False):
 
 
 class Compressed(Frame, frozen=True, array_like=True, tag=29, gc=False):
-    """A compressed Publish frame. Requires `Welcome.decompresses`."""
+    """A compressed Publish frame."""
 
     data: bytes
     """The frame without its length, as the next part of the connection's raw DEFLATE stream.
@@ -408,7 +407,7 @@ class SetAside(Frame, frozen=True, array_like=True, tag=11, gc=False):
 
 
 class CheckFit(Frame, frozen=True, array_like=True, tag=12, gc=False):
-    """Ask whether a filter suits the attribute names and types of recent publications. Requires `Welcome.judges`."""
+    """Ask whether a filter suits the attribute names and types of recent publications."""
 
     request: int
     """The id that the client chose for this request. The reply repeats the id."""
@@ -417,7 +416,7 @@ class CheckFit(Frame, frozen=True, array_like=True, tag=12, gc=False):
 
 
 class ListSources(Frame, frozen=True, array_like=True, tag=28, gc=False):
-    """Ask for the announced sources, or for their changes since an earlier reply. Requires `Welcome.interest`."""
+    """Ask for the announced sources, or for their changes since an earlier reply."""
 
     request: int
     """The id that the client chose for this request. The reply repeats the id."""
@@ -430,7 +429,7 @@ class ListSources(Frame, frozen=True, array_like=True, tag=28, gc=False):
 
 
 class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
-    """Define, remove or list conditions (`cluster/conditions/`), or retire a device. Requires `Welcome.defines`."""
+    """Define, remove or list conditions (`cluster/conditions/`), or retire a device."""
 
     request: int
     """The id that the client chose for this request. The reply repeats the id."""
@@ -443,18 +442,18 @@ class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
     of: list[str] = []
     """The conditions whose results are the input, instead of readings."""
     device: dict[str, bool | int | float | str] = {}
-    """For `retire`, which requires `Welcome.retires`: the attribute values of the device whose rule state is deleted.
+    """For `retire`: the attribute values of the device whose rule state is deleted.
 
     The request applies to the subscription `number`, else to the condition `name`, else to all rules in the cluster.
     """
     number: int | None = None
     """For `retire`: the subscription in whose rule the device is retired."""
     severity: str | None = None
-    """`info`, `warning`, `critical`, "" for none, or None to keep it. Requires `Welcome.revises`."""
+    """`info`, `warning`, `critical`, "" for none, or None to keep it."""
     if_revision: str | None = None
-    """Refuse a change unless the condition has this revision. Requires `Welcome.revises`."""
+    """Refuse a change unless the condition has this revision."""
     place: str | None = None
-    """`gateways`, `cluster`, or None to keep it. Requires `Welcome.places`."""
+    """`gateways`, `cluster`, or None to keep it."""
 
 
 class EmitState(Frame, frozen=True, array_like=True, tag=13, gc=False):
@@ -470,7 +469,7 @@ class EmitState(Frame, frozen=True, array_like=True, tag=13, gc=False):
 
 
 class SetContext(Frame, frozen=True, array_like=True, tag=14, gc=False):
-    """Atomically set the `$name` variables used in the client's filters. Requires `Welcome.context`."""
+    """Atomically set the `$name` variables used in the client's filters."""
 
     request: int
     """The id that the client chose for this request. The reply repeats the id."""
@@ -499,7 +498,7 @@ class RenewToken(Frame, frozen=True, array_like=True, tag=21, gc=False):
 
 
 class Advertise(Frame, frozen=True, array_like=True, tag=22, gc=False):
-    """Announce the readings of the source `number`, or replace its announcement. Requires `Welcome.interest`.
+    """Announce the readings of the source `number`, or replace its announcement.
 
     The reply is InterestChanged. The source is wanted until then. Announcements end with the connection.
     """
@@ -578,7 +577,7 @@ class GroupDefinition(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class GroupHeartbeat(Frame, frozen=True, array_like=True, tag=40, gc=False):
-    """Join a worker group, or renew a member's lease for 10 s. Requires `Welcome.groups`. The reply can be lost."""
+    """Join a worker group, or renew a member's lease for 10 s. The reply can be lost."""
 
     member: int
     """The member's number within its client."""
@@ -605,7 +604,10 @@ class GroupHeartbeat(Frame, frozen=True, array_like=True, tag=40, gc=False):
 
 
 class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
-    """The reply to a successful login, with the broker's limits and capabilities."""
+    """The reply to a successful login, with the broker's limits and capabilities.
+
+    Most capabilities are always true. They are still sent, because the clients of 0.26 check them.
+    """
 
     version: int
     """The broker's protocol version."""

@@ -424,7 +424,7 @@ class Program:
             one = self.taken.pop(rng.randrange(len(self.taken)))
             wanted = any(number in self._inbox_of for number in one.subscription_ids)
             if (draw := rng.random()) < 0.1 and wanted and not everything:
-                positions.refuse_later(one.position, free_slot=draw < 0.05)()
+                positions.refuse(one.position, free_slot=draw < 0.05)
             else:
                 positions.acknowledge(one.position, upto=False)
                 self._done(one)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from actors.broker.uplink.connection import Dialer, EndConnection
 from cluster.client.address import SCHEME, TLS_SCHEME, join_address, parse_url, whole_url
-from cluster.errors import ConfigError, KittiwakeError
+from cluster.errors import ConfigError
 from cluster.uplink.destination import PublishingDestination
 from cluster.uplink.settings import BrokerSettings
 
@@ -61,6 +61,4 @@ async def cluster_id(dialer: Dialer) -> str:
             connection.flush()
     finally:
         connecting.cancel()
-    if not end.cluster:
-        raise KittiwakeError(f"{dialer.name} reports no cluster id; a link needs version 0.5.0 or later there")
     return end.cluster

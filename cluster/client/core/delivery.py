@@ -106,7 +106,7 @@ class Delivery:
         """The inbox for an earlier program's durable subscriptions that this program has not resumed yet."""
         self.unsettled = Unsettled()
         self.can_defer_ends = False
-        """Whether the session is durable, and the broker repeats a subscription's end after a pause."""
+        """Whether the session is durable, so that the broker repeats a subscription's end after a pause."""
         self._inboxes: dict[int, Inbox] = {}
         self._closing_numbers: set[int] = set()
         """Numbers of subscriptions whose stream is closed, but for which the broker may still send notifications."""

@@ -310,7 +310,7 @@ def _nested(flat: dict[str, Any], shape: _Shape | None, seconds_max: float, abse
     for published, name in shape.renamed.items():
         if published in members and name not in members:
             members[name] = members.pop(published)
-    for names in shape.required:  # earlier releases do not name the empty lists and dicts
+    for names in shape.required:  # `hide_empty` and the stored rows of earlier releases name no empty list or dict
         inner = shape.fields[names[0]]
         if inner and members.keys().isdisjoint(names) and id(inner) not in (id(_ANY), *absent):
             members[names[0]] = [] if inner.is_list else _nested({}, inner, seconds_max, (*absent, id(inner)))

@@ -80,15 +80,6 @@ async def test_an_exception_keeps_the_rest_of_the_backlog(tmp_path, failing):
         assert await rest_of(await subscribe(client)) == list(range(failing, 6))
 
 
-@conversation
-async def test_with_an_earlier_broker_the_subscription_is_closed_at_once(tmp_path):
-    async with edge_broker(tmp_path, output=STORED) as broker, connect(broker.url, **SESSION) as client:
-        client._protocol.delivery.can_defer_ends = False
-        subscription = await ended_subscription(client)
-        await until(lambda: not client._protocol.requests.count)
-        assert await rest_of(subscription) == [0, 1, 2, 3, 4, 5]
-
-
 @pytest.mark.parametrize("count", [1, 6])
 @conversation
 async def test_a_stream_that_is_left_without_closing_frees_its_subscription(tmp_path, monkeypatch, count):

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from cluster.client import Interest, connect, connect_sync
-from cluster.client.core.sources import TOO_OLD, Sources
+from cluster.client.core.sources import Sources
 from cluster.wire.codec import decode_client_frame
 from cluster.wire.frames import Advertise, InterestChanged, InterestHeard, LeaseRenewed, RenewLease
 from tests.support.brokers.edge import edge_broker
@@ -16,11 +16,11 @@ NO = InterestChanged(0, 1, known=True, wanted=False)
 
 
 class Sensor(Sources):
-    def __init__(self, *, is_supported=True):
+    def __init__(self):
         super().__init__()
         self.now_s = 100.0
         self.clock = lambda: self.now_s
-        self.connected(is_supported=is_supported)
+        self.connected()
         self.advertise(Advertise(0, "exists no2", lease_ms=30_000))
 
     def sent(self):
@@ -53,19 +53,11 @@ def test_an_answer_ends_with_its_announcement_or_its_connection():
     sensor.received(NO)
     sensor.disconnected()
     assert sensor.interest(0) is None
-    sensor.connected(is_supported=True)
+    sensor.connected()
     assert [frame.generation for frame in sensor.sent()] == [2]
     sensor.advertise(Advertise(0, "exists o3"))
     sensor.received(NO)
     assert sensor.interest(0) is None
-
-
-def test_an_old_broker_is_sent_nothing_and_wants_everything():
-    sensor = Sensor(is_supported=False)
-    sensor.set_card(0, b"\x80")
-    assert (sensor.interest(0), sensor.reply(0).warning) == (None, TOO_OLD)
-    sensor.withdraw(0)
-    assert sensor.sent() == []
 
 
 @conversation

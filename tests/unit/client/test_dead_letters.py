@@ -7,7 +7,7 @@ import pytest
 
 from cluster.client.core.positions import Positions
 from cluster.config import Config, Durable
-from cluster.errors import KittiwakeError, RefusedError
+from cluster.errors import KittiwakeError
 from cluster.testing import LocalCluster
 from cluster.wire.codec import decode_client_frame
 from cluster.wire.dead_letters import pending_letters
@@ -21,7 +21,6 @@ DURABLE = {"durable": True, "manual_ack": True}
 
 def taken(count, **options):
     positions = Positions(manual=True, **options)
-    positions.can_reject = True
     for position in range(1, count + 1):
         positions.arrived(position)
         positions.took(position)
@@ -39,24 +38,6 @@ def test_a_new_connection_repeats_a_window_of_rejections_before_the_acknowledgem
     positions.report()
     positions.connecting()
     assert reported(positions) == [Settle(b"", b"", b"", ((2, "é" * 128), (3, "é" * 128))), Consumed(3)]
-
-
-def test_an_old_broker_is_not_sent_a_rejection():
-    with pytest.raises(RefusedError, match="too old"):
-        Positions(manual=True).reject(1, "")
-
-
-@pytest.mark.parametrize("event", ["nothing", "reconnect", "ack"])
-def test_a_delayed_refusal_is_reported_when_due_unless_it_is_obsolete(event):
-    positions = taken(1)
-    due = positions.refuse_later(1)
-    assert not reported(positions)[0].refused
-    if event == "reconnect":
-        positions.connecting()
-    elif event == "ack":
-        positions.acknowledge(1, upto=False)
-    due()
-    assert any(getattr(frame, "refused", b"") for frame in reported(positions)) == (event == "nothing")
 
 
 def test_later_notifications_pass_a_delayed_one():

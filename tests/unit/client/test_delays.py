@@ -228,17 +228,6 @@ async def test_an_earlier_sdk_gets_a_delayed_notification_at_once_and_only_once(
 
 
 @simulated
-async def test_the_client_times_the_delay_for_an_earlier_broker():
-    async with LocalCluster() as local:
-        client, stream = await open_stream(local)
-        client._protocol.delivery.positions.can_delay = False
-        await publish(local, [0])
-        await (await anext(stream)).refuse(5)
-        assert not await drain(stream, 4)
-        assert numbers(await drain(stream, 2)) == [0]
-
-
-@simulated
 async def test_delays_that_do_not_fit_the_refusals_end_the_connection():
     async with LocalCluster() as local:
         client, _ = await open_stream(local)

@@ -4,12 +4,11 @@ import asyncio
 
 import pytest
 
-from cluster.client import BlockingClient, connect_sync
+from cluster.client import BlockingClient
 from cluster.client.loop_thread import LoopThread
 from cluster.connection_point.filters import context_filters as filters
 from cluster.errors import FilterError, RefusedError
 from cluster.testing import LocalCluster
-from tests.support.clients.server import serving
 from tests.support.cluster.durable import HOME, QUICK, durable
 from tests.support.cluster.faults import (
     connection_points_of,
@@ -324,8 +323,3 @@ def test_the_blocking_client_sets_its_context():
         me.publish_many({"n": n} for n in (1, 4, 2))
         assert (next(stream).attributes, me.context) == ({"n": 2}, {"low": 2, "values": 3})
         thread.run(cluster.__aexit__(None, None, None))
-
-
-def test_a_cluster_without_contexts_is_named_as_too_old():
-    with serving() as server, connect_sync(server.url) as me, pytest.raises(RefusedError, match="too old"):
-        me.set_context(limit=1)
