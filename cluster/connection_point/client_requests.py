@@ -89,8 +89,8 @@ class ClientRequests:
         if session is None:
             if not isinstance(frame, frames.Hello):
                 raise Refusal("malformed", f"{type(frame).__name__} before Hello")
-            if not connection.is_mqtt:  # the rules of the broker behind an uplink or link need the attribute
-                connection.hides_empties = not frame.knows_empties or (connection.hides_empties and not frame.forwards)
+            if frame.forwards:  # the rules of the broker behind an uplink or link need the attribute
+                connection.hides_empties = False
             self._parts.login.hello(connection, frame)
         elif isinstance(frame, frames.Publish):  # the next four types are hot, and class patterns are slow
             after = connection.publishes_after

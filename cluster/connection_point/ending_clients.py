@@ -109,7 +109,7 @@ def _is_busy(session: Session, request: EndClients, parts: Parts) -> bool:
 def _end(session: Session, request: EndClients, parts: Parts) -> None:
     if (connection := parts.table.connection_of(session)) is not None:
         connection.abort_reason = REASON
-        # A released SDK reconnects only after the codes that it knows.
+        # An SDK reconnects only after the codes that it knows.
         bye = Bye("operator" if connection.is_mqtt else "unavailable", REASON)
         parts.connections.refuse(connection, bye, is_logged=True)
     if request.action == "delete" and session.durable is not None:

@@ -76,10 +76,7 @@ def conjunctions_naming(form: NormalForm, attribute: str) -> NormalForm:
 
 
 def without_terms(conjunction: Conjunction) -> Conjunction:
-    """Widen a conjunction so that it computes nothing: `a - b > 2` becomes `exists a and exists b`.
-
-    Every released version can parse the result.
-    """
+    """Widen a conjunction so that it computes nothing: `a - b > 2` becomes `exists a and exists b`."""
     plain = tuple(atom for atom in conjunction if not is_term(getattr(atom, "attribute", "")))
     if len(plain) == len(conjunction):
         return conjunction

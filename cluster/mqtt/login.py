@@ -180,11 +180,7 @@ class MqttLogin:
             durable=self.is_persistent,
             expires_s=max(self._expiry_s, 1) if self.is_persistent else 0,  # 0 would select a default
             max_deliver=DELIVERIES if self.is_persistent else 0,
-            folds=True,
-            durable_folds=True,
-            shared_rules=True,
             skips=True,
-            past=True,
         )
 
     def leave(self, packet: DisconnectPacket) -> None:

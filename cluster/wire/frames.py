@@ -114,7 +114,11 @@ class Referral(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
-    """The login request, which must be the first frame on a connection and may have at most 4 kB."""
+    """The login request, which must be the first frame on a connection and may have at most 4 kB.
+
+    The broker ignores `folds`, `durable_folds`, `shared_rules`, `past` and `knows_empties`. Clients still set them,
+    because a broker of 0.26 checks them.
+    """
 
     version: int
     """The client's protocol version. The broker answers a version that it does not support with Bye `version`."""
@@ -670,7 +674,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     lineage: str = ""
     """Changes when the cluster keeps its id but loses retained messages, as in a restore from a backup."""
     receives: str = "all"
-    """For a link or sink: `all`, `none`, or the filter that the user's role lets it receive, without expressions."""
+    """For a link or sink: `all`, `none`, or the filter that the user's role lets it receive."""
     revises: bool = False
     """Whether the Define frame supports `severity` and `if_revision`."""
     places: bool = False
@@ -678,7 +682,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     groups: bool = False
     """Whether the broker supports worker groups."""
     receives_exactly: str = ""
-    """The role's whole filter, if it has expressions. `receives` is then wider, because older links must parse it."""
+    """Only from a broker of 0.26: the role's whole filter if it has expressions, which its `receives` leaves out."""
     repeats_ends: bool = False
     """Whether an ended subscription that SetAside resumes receives its `ended` result again, after its backlog."""
     dropped: dict[str, tuple[int, dict[int, int]]] = {}

@@ -305,8 +305,6 @@ class RunningConditions:
             durable=True,
             expires_s=self._config.durable.expires_s_max,
             max_deliver=MAX_DELIVER,
-            durable_folds=True,
-            past=True,
         )
         try:
             self._login.enter(connection, hello)

@@ -5,7 +5,7 @@ A client acknowledges single positions, or all positions up to one. A notificati
 once.
 
 Sending does not count as a delivery, because an application that stops early leaves most of its window unread. The SDK
-reports which notifications it passes to the application (`Settle.handed`). For MQTT clients and older SDKs, the broker
+reports which notifications it passes to the application (`Settle.handed`). For MQTT clients, the broker
 counts each refusal and, when a connection ends, the first unacknowledged notification, where the application must have
 stopped. A crash of the connection point counts no delivery.
 

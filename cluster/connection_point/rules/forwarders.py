@@ -4,7 +4,7 @@
     all connection points        <-- FoundProgress --  its connection point  <-- Progress -----  once it has caught up
 
 A forwarder that is cut off gives no answer. Requests are repeated while a timer waits, so any message may be lost. A
-connected publisher that cannot be asked, such as an older gateway, may be in the middle of a backlog. Its keys' timers
+connected publisher that cannot be asked may be in the middle of a backlog. Its keys' timers
 therefore count from the arrival of their newest reading.
 """
 

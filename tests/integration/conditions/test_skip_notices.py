@@ -98,7 +98,7 @@ async def test_an_offline_durable_subscriber_gets_the_notice_when_it_returns():
 
 
 @conversation
-async def test_a_released_client_gets_no_frame_that_it_cannot_decode(monkeypatch):
+async def test_a_client_that_does_not_ask_for_notices_gets_none(monkeypatch):
     monkeypatch.setattr(
         "cluster.client.core.protocol.Hello", lambda *given, skips, **more: frames.Hello(*given, **more)
     )

@@ -47,8 +47,7 @@ def _grant_nothing(former, *_):
 
 
 def _full_window():
-    sdk = after("client.core.move.FormerSession.__init__", _grant_nothing)
-    return together(sdk(), returns(".queue.flight.Flight.widen")())
+    return after("client.core.move.FormerSession.__init__", _grant_nothing)()
 
 
 def _wider_offer(old, cargo):

@@ -211,8 +211,8 @@ async def test_an_endless_delay_can_be_stored():
 
 
 @simulated
-async def test_an_earlier_sdk_gets_a_delayed_notification_at_once_and_only_once(monkeypatch):
-    def encode_earlier(frame):
+async def test_a_client_that_knows_no_delays_gets_a_delayed_notification_at_once_and_only_once(monkeypatch):
+    def encode_without_delays(frame):
         is_hello = isinstance(frame, protocol.Hello)
         return encode_frame(msgspec.structs.replace(frame, knows_delays=False) if is_hello else frame)
 
@@ -221,7 +221,7 @@ async def test_an_earlier_sdk_gets_a_delayed_notification_at_once_and_only_once(
         await publish(local, [0])
         await (await anext(stream)).refuse(5)
         await client.close()
-        monkeypatch.setattr(protocol, "encode_frame", encode_earlier)
+        monkeypatch.setattr(protocol, "encode_frame", encode_without_delays)
         _, stream = await open_stream(local, manual_ack=True)
         assert numbers(await drain(stream)) == [0]
         assert not await drain(stream, 10)

@@ -81,11 +81,6 @@ def test_a_source_is_listed_only_if_the_expression_holds_for_all_its_readings():
     assert [is_covered(form_of(one), permitted) for one in announced] == [True, False, False]
 
 
-def test_a_released_link_gets_a_permission_that_it_can_parse():
-    texts = [permission(receive=one).receives_without_terms for one in ("a > b and b > 1", "any(a) > 1", "none")]
-    assert texts == ["exists a and b > 1", "all", "none"]
-
-
 @simulated
 async def test_retained_messages_are_searched_within_the_permission():
     roles = {"owner": {"receive": 'any(owners) == "{user}"'}, "all": {"publish": "all"}}

@@ -309,7 +309,7 @@ def test_a_client_that_was_not_asked_to_move_causes_no_view_change() -> None:
     assert edge.to_peers() == []
 
 
-@pytest.mark.parametrize("says", [{"moving": True, "folds": True}, {}], ids=["moving", "too old to say"])
+@pytest.mark.parametrize("says", [{"moving": True, "folds": True}, {}], ids=["moving", "does not say"])
 def test_a_moving_client_cannot_replace_its_own_old_session(says) -> None:
     edge, (client,) = logged_in(1)
     tell(edge, MoveClients(["host:1"], 1))

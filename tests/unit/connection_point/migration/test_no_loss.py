@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from cluster.client import latest_per_key
 from cluster.client.core.delivery import Delivery
-from cluster.client.core.move import FormerSession
 from cluster.messages import COORDINATOR_PEER, EXIT_POINT, Peer, Publications
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import LEAVER, OTHER, QUICK, durable, publish
@@ -20,19 +19,13 @@ from tests.unit.connection_point.migration.moves_support import read, send
 EXIT = Peer(EXIT_POINT, 0)
 
 
-@pytest.mark.parametrize("fixed_in", ["sdk", "broker"])
 @pytest.mark.parametrize(
     ("window", "count", "text"),
     [(8, 9, ""), (4096, 5000, ""), (4096, 60, "x" * 30_000)],
     ids=["small", "default", "bytes"],
 )
 @simulated
-async def test_a_subscriber_with_a_full_window_keeps_its_backlog(fixed_in, window, count, text, monkeypatch):
-    if fixed_in == "broker":  # released SDKs report nothing on the old connection until a notification arrives
-        begin = FormerSession.__init__
-        monkeypatch.setattr(FormerSession, "__init__", lambda own, *given: (begin(own, *given), own._output.clear())[0])
-    else:
-        monkeypatch.setattr("cluster.connection_point.queue.flight.Flight.widen", lambda _: None, raising=False)
+async def test_a_subscriber_with_a_full_window_keeps_its_backlog(window, count, text):
     async with (
         LocalCluster(config=TWO) as local,
         local.connect("p") as publisher,

@@ -175,7 +175,7 @@ def told(edge: Edge, connection: int) -> frames.Acknowledged:
 def test_the_first_window_grows_with_accepted_publications_alone() -> None:
     edge = Edge(Config())
     connection = edge.connect()
-    say(edge, connection, msgspec.structs.replace(hello(), folds=True))
+    say(edge, connection, hello())
     refuse(edge, connection, 1, 10)
     sent, windows = 10, [told(edge, connection).window]
     for _ in range(2):
@@ -186,12 +186,19 @@ def test_the_first_window_grows_with_accepted_publications_alone() -> None:
     assert windows == [256, 2304, WINDOW]
 
 
-def test_an_sdk_from_before_rules_can_take_a_list_of_1024_in_one_step() -> None:
-    edge = Edge(Config())
+def test_slow_start_costs_the_backlog_of_a_gateway_at_most_two_round_trips() -> None:
+    edge, backlog = Edge(Config()), 10 * WINDOW
     connection = edge.connect()
-    say(edge, connection, hello())
+    say(edge, connection, msgspec.structs.replace(hello(), forwards=True))
     (welcome,) = edge.heard(connection)
-    assert welcome.publish_window // 4 == 1024, "its batch; a list that needs two interleaves with concurrent ones"
+    sent, round_trips, window = 0, 0, welcome.publish_window
+    while sent < backlog:
+        for first in range(sent, sent + window, 256):
+            say(edge, connection, publish(first + 1, 256))
+        sent, round_trips = sent + window, round_trips + 1
+        edge.acknowledge(edge.key(connection), sent)
+        window = told(edge, connection).window
+    assert round_trips == backlog // WINDOW + 2
 
 
 def test_a_few_refused_publications_change_nothing() -> None:

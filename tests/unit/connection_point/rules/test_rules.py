@@ -13,7 +13,7 @@ from cluster.errors import FilterError, RefusedError
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, MATCHER, Delivered, Received, Recover, Resume
 from cluster.testing import LocalCluster
 from cluster.wire import frames
-from tests.support.cluster.connection_point import Edge, hello
+from tests.support.cluster.connection_point import Edge
 from tests.support.conversation import simulated
 from tests.unit.connection_point.rules.rules_support import KNOWING, SOON, edge_with, take, users
 
@@ -278,14 +278,6 @@ def told(edge: Edge, connection: int) -> list[tuple[str, int]]:
 
 
 READING = msgspec.msgpack.encode({"a": 5})
-
-
-def test_an_old_client_is_not_given_what_it_would_lose() -> None:
-    edge, connection = edge_with(hello())
-    edge.say(connection, frames.Subscribe(1, 1, "a > 1 then every 10s", "block"))
-    (refused,) = edge.heard(connection)
-    assert isinstance(refused, frames.Refused)
-    assert (refused.code, "too old" in refused.reason) == ("filter", True)
 
 
 def test_rules_beyond_the_memory_of_a_client_are_refused() -> None:
