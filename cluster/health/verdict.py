@@ -428,8 +428,8 @@ def damage_fault(report: object, description: str = "") -> Fault:
 
 
 def faults_in(status: Mapping[str, Any]) -> list[Fault]:
-    """Return the verdict in a status document. For an older cluster, which has none, it covers only the broker."""
-    return msgspec.convert(status["health"], list[Fault]) if "health" in status else broker_faults(status, {})
+    """Return the verdict in a status document."""
+    return msgspec.convert(status["health"], list[Fault])
 
 
 def warnings_in(status: Mapping[str, Any]) -> list[Fault]:

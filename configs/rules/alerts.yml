@@ -3,7 +3,7 @@
 # Severity `page` means that subscribers are affected, or soon will be. Severity `ticket` can wait for working hours.
 groups:
   # These rules show the verdict of `kittiwake status`. The broker applies the thresholds. The later groups
-  # watch single causes, also of gateways that are too old to report a verdict.
+  # watch single causes.
   - name: kittiwake-health
     rules:
       # The broker reports a stall only after a minute, or after 10 s if messages wait inside the broker itself.

@@ -44,8 +44,8 @@ def use_of(slices: list[MemberStatus]) -> float:
 
 
 def load_in(measures: Document) -> float | None:
-    """Return the load in a slice's measures. A running cluster of an earlier release has only the busy time."""
-    load: float | None = measures.get("load_share", measures.get("useful_share"))
+    """Return the load in a slice's measures."""
+    load: float | None = measures.get("load_share")
     return load
 
 

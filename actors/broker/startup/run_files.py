@@ -180,7 +180,7 @@ def _is_copy(run: RunFile, directory: Path) -> bool:
 
 def listed_directories() -> list[Path]:
     """Return the data directories of this user's running clusters, and of those that ended without a clean stop."""
-    paths = {run_path(load_config(None)).absolute()}  # older versions create no link
+    paths = {run_path(load_config(None)).absolute()}  # also if its link could not be written
     with contextlib.suppress(OSError):
         for link in links().iterdir():
             if link.exists():

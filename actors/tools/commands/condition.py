@@ -156,8 +156,8 @@ def retire(device: tuple[str, ...], name: str, config_path: str | None) -> None:
 
 
 def _runs_on(found: dict[str, Any]) -> str:
-    cores = len(found.get("spread", ()))  # a cluster of an earlier release reports none
-    if cores and found.get("place") == "gateways":
+    cores = len(found["spread"])
+    if cores and found["place"] == "gateways":
         return f"1 core, {found['summarising_gateways']} of {found['gateways']} gateways"
     return f"{cores} cores" if cores > 1 else f"1 core ({found['undivided']})" if cores else ""
 
