@@ -290,19 +290,6 @@ def replay_slot(postgres: Postgres, slot: int, records: Sequence[Row]) -> Commit
         raise StoreError(f"{postgres.name}: slot {slot} is damaged ({error}); restore a backup") from error
 
 
-def empty_logs(config: Config) -> None:
-    """Move the logs of all slots to the tables. The cluster must be stopped. Raises StoreError."""
-    with closing(Postgres(config)) as postgres:
-        if postgres.run((f"SELECT to_regclass('{LOG.name}')", ()))[0][0] is None:
-            return
-        ranks = dict(postgres.run(("SELECT resource, rank FROM owners", ())))
-        for (slot,) in postgres.run((f"SELECT DISTINCT slot FROM {LOG.name}", ())):
-            # As its last incarnation, because a higher rank could lock out the next one.
-            with closing(PostgresSessions(config, slot, ranks.get(f"{_RESOURCE} {slot}", 0))) as sessions:
-                sessions.read()
-        postgres.run(*_SHOW_LOGS)
-
-
 def delete_sessions(config: Config) -> None:
     """Delete the sessions of all slots, but not their dead letters.
 

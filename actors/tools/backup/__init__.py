@@ -9,5 +9,4 @@ archive      the backup's file format: writes, verifies and extracts it
 making       `kittiwake backup`
 restoring    `kittiwake restore`
 rollback     `kittiwake store rollback`
-checkpoint   `kittiwake store checkpoint`
 """

@@ -120,8 +120,7 @@ async def check_stopped(store: SharedStore) -> None:
 
 def _decoded(content: bytes | None, place: object) -> CopyRecord:
     if content is None:
-        advice = "if the old release names format 1009 or 1012, run `kittiwake store checkpoint`"
-        raise StoreError(f"{place} has no copy from before an upgrade; {advice}; for another format, restore a backup")
+        raise StoreError(f"{place} has no copy from before an upgrade; restore a backup")
     try:
         return msgspec.json.decode(content, type=CopyRecord)
     except msgspec.DecodeError as error:

@@ -137,28 +137,6 @@ def rollback(config_path: str | None, directory: Path | None, discard: bool, yes
         click.echo(f"{place} has the state of {record.time} again; start it with {record.release}")
 
 
-@store.command(short_help="Empty the session logs that a crash has left.")
-@config_option
-@_directory_option
-def checkpoint(config_path: str | None, directory: Path | None) -> None:
-    """Move the session logs of a stopped cluster to its tables. Nothing is lost.
-
-    A start and a stop do this by themselves, for the connection points that they run. Releases before 0.19 refuse the
-    data while any log is left. To undo an upgrade that has raised the format, use `store rollback` instead.
-
-    \b
-    kittiwake store checkpoint --config cluster.yaml
-    """
-    from actors.tools.backup.checkpoint import checkpoint_directory, checkpoint_store
-
-    config = _config(config_path, directory)
-    if directory is not None or config.store.url is None:
-        checkpoint_directory(directory := directory or config.directory)
-    else:
-        asyncio.run(checkpoint_store(config))
-    click.echo(f"{directory or 'the store'} has no session log left")
-
-
 @store.command("dead-letters", short_help="Print the dead letters as JSON lines.")
 @cluster_option
 @click.option("--slot", type=click.IntRange(0, 2046), metavar="SLOT", help="Only those of this connection point.")

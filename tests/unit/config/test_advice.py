@@ -19,7 +19,6 @@ from cluster.config.advice import PATTERNS, choices_of, fields_of, what_to_write
 from cluster.config.limit_alarms import LimitAlarm
 from cluster.config.limits import Limits, load_limits
 from cluster.errors import ConfigError
-from cluster.helpers import log_once
 from cluster.helpers.installation import CONFIGS
 from cluster.helpers.yaml_lines import Lines
 from cluster.uplink.privacy.settings import PrivacySettings
@@ -180,15 +179,7 @@ def test_the_message_says_what_to_write(text, message):
     assert "secret" not in str(caught.value)
 
 
-def test_a_duration_as_a_rate_is_read_as_its_seconds_with_a_warning(tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr(log_once, "_logged", set())
+def test_a_duration_is_no_rate(tmp_path):
     (path := tmp_path / "c.yaml").write_text("rebalancing: {clients_per_s: 1m}")
-    assert load_config(path).rebalancing.clients_per_s == 60
-    limits = "{publications_per_s: 1m, bytes_per_s: '1:30', filter_ms_per_s: 30ms}"
-    path = tmp_path / "users.yaml"
-    path.write_text(f"roles: {{r: {{limits: {limits}}}}}\nusers: {{ana: {{role: r, disabled: true}}}}")
-    path.chmod(0o600)
-    found = read_users(path).roles["r"].limits
-    assert (found.publications_per_s, found.bytes_per_s, found.filter_ms_per_s) == (60, 90, 30)
-    assert len(caplog.messages) == 3
-    assert "users.yaml:1: roles.r.limits.publications_per_s: a rate is no duration; 1m is read as 60" in caplog.text
+    with pytest.raises(ConfigError, match=r"c\.yaml:1: rebalancing\.clients_per_s: write a whole number"):
+        load_config(path)

@@ -2,18 +2,13 @@
 
 import pickle
 import random
-import sqlite3
-from contextlib import closing
 from typing import get_args
 from unittest.mock import Mock
 
 import pytest
-from click.testing import CliRunner
 
 from actors.broker.storage import session_log
 from actors.broker.storage.session_log import SessionLog, replay
-from actors.broker.storage.session_store import FORMAT, SessionFiles
-from actors.cli import main
 from cluster.connection_point.journal import (
     Append,
     Discard,
@@ -27,7 +22,7 @@ from cluster.connection_point.journal import (
 )
 from cluster.messages import Store
 from cluster.testing.session_disk import SessionDisk
-from tests.support.session_stores import comparable, kill, random_writes, shrink_log
+from tests.support.session_stores import comparable, random_writes, shrink_log
 
 
 def apply(disk, writes):
@@ -153,22 +148,6 @@ def test_a_record_keeps_its_encoding():
     assert store.records == {1: bytes.fromhex("92 c402010d 92 9207c40173 918192a1700102")}
     with pytest.raises(ValueError, match="cannot be decoded"):
         replay([bytes.fromhex("92 c40163 91 9207c40173")])
-
-
-@pytest.mark.parametrize("is_damaged", [False, True])
-def test_the_checkpoint_command_empties_a_sound_log_and_leaves_damage_to_a_start(tmp_path, is_damaged):
-    store, path = SessionFiles(tmp_path, 0, 1000), tmp_path / "sessions-0.db"
-    store.write([SaveSession(1, b"killed")])
-    kill(store)
-    if is_damaged:
-        path.write_bytes(b"")
-    result = CliRunner().invoke(main, ["store", "checkpoint", "--directory", str(tmp_path)])
-    if is_damaged:
-        assert (result.exit_code, "is damaged" in result.output, path.read_bytes()) == (1, True, b"")
-    else:
-        with closing(sqlite3.connect(path)) as database:
-            assert database.execute("PRAGMA user_version").fetchone() == (FORMAT,)
-            assert database.execute("SELECT state FROM sessions").fetchall() == [(b"killed",)]
 
 
 def test_only_writes_whose_tables_no_record_touches_bypass_the_log():

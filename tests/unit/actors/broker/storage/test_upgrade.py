@@ -164,11 +164,6 @@ def test_a_rollback_returns_to_the_format_of_a_copy_that_has_a_session_log(kille
     check_log_is_in_the_older_tables(killed)
 
 
-def test_a_checkpoint_empties_an_older_log_and_keeps_its_format(killed):
-    assert CliRunner().invoke(main, ["store", "checkpoint", "--directory", str(killed)]).exit_code == 0
-    check_log_is_in_the_older_tables(killed)
-
-
 class Crash(BaseException):
     pass
 

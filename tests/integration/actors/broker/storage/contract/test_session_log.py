@@ -1,12 +1,10 @@
 """The log in both stores: crashes, full disks, and the format that keeps earlier releases out."""
 
-import json
 import random
 import sqlite3
 from contextlib import closing
 
 import pytest
-from click.testing import CliRunner
 from msgspec.structs import replace
 
 from actors.broker.storage import postgres, postgres_sessions, session_log, session_store
@@ -14,7 +12,6 @@ from actors.broker.storage.database import WITH_LOG, StoreError, StoreUnavailabl
 from actors.broker.storage.session_import import import_sessions
 from actors.broker.storage.session_stores import delete_sessions, open_sessions
 from actors.broker.storage.waiting import must_wait
-from actors.cli import main
 from cluster.config import StoreSettings
 from cluster.connection_point.journal import Append, SaveSession
 from cluster.messages import Store
@@ -92,15 +89,11 @@ def test_a_checkpoint_survives_the_loss_of_every_answer(proxied, proxy, monkeypa
     assert comparable(saved(proxied)) == modelled(batches)
 
 
-def test_the_format_is_raised_until_the_log_of_the_last_slot_is_empty(config, tmp_path):
+def test_the_format_is_raised_until_the_log_of_the_last_slot_is_empty(config):
     killed(config, 5, [SaveSession(1, b"killed")])
     with opened(config, 0) as store:
         store.write([SaveSession(1, b"stopped")])
     assert keeps_earlier_releases_out(config)
-    path = tmp_path / "cluster.yaml"
-    path.write_text(json.dumps({"data_directory": str(tmp_path), "store": {"url": config.store.url}}))
-    assert "no session log left" in CliRunner().invoke(main, ["store", "checkpoint", "--config", str(path)]).output
-    assert not keeps_earlier_releases_out(config)
     with opened(config, 5) as store:
         assert store.read().sessions[0].state == b"killed"
         store.write([SaveSession(1, b"stopped")])
