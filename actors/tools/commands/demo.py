@@ -106,7 +106,7 @@ def write_report(folder: Path, data: str | None, operations: list[OperationStatu
     from actors.tools.commands.analyse import make_report
     from actors.tools.commands.analyse_options import named_operations
     from actors.tools.demo.proof import OUTPUT
-    from cluster.spark.jobs.limits import load_limits
+    from cluster.config.limits import load_limits
     from cluster.spark.jobs.options import JobOptions
     from cluster.spark.jobs.readings import MADRID_COLUMNS, ReadingColumns
     from cluster.spark.jobs.running import Input
