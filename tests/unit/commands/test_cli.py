@@ -16,6 +16,7 @@ from typing import Any
 from unittest.mock import ANY
 
 import click
+import msgspec
 import pytest
 from click.testing import CliRunner
 
@@ -32,6 +33,7 @@ from actors.tools.commands.operations import describe_history
 from actors.tools.commands.running import run
 from actors.tools.commands.status import describe
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
+from cluster.health.verdict import broker_faults
 from cluster.helpers.quantities import duration_text, size_text
 from cluster.readings.times import Times
 from tests.support.clients.cli import (
@@ -710,7 +712,7 @@ class FakeAdmin:
         self.document = STATUS
 
     async def status(self) -> dict[str, Any]:
-        return self.document
+        return {"health": msgspec.to_builtins(broker_faults(self.document, {}))} | self.document
 
     async def autoscaler(self, action: str, **given: Any) -> dict[str, Any]:
         raise KittiwakeError("this cluster has no autoscaler")

@@ -81,7 +81,7 @@ def test_the_files_that_come_along_are_good(name: str) -> None:
         ({"client_port": {"port": 65_535}, "layers": {"connection_points": 2}}, ["client_port.port", "65536"]),
         ({"client_port": {"host": "0.0.0.0"}}, ["client_port.host", "insecure"]),
         ({"client_port": {"host": "broker.example"}}, ["client_port.host", "insecure"]),
-        ({"transitions": {"strategy": "slowly"}}, ["transitions.strategy", "one of waves"]),
+        ({"transitions": {"strategy": "slowly"}}, ["transitions.strategy", "waves or all_at_once"]),
         ({"transitions": {"wave_groups": 0}}, ["transitions.wave_groups", "1"]),
         ({"transitions": {"wave_groups": 4097}}, ["transitions.wave_groups", "4096"]),
         ({"client_limits": {"frame_bytes": 4095}}, ["client_limits.frame_bytes", "4096"]),

@@ -825,7 +825,7 @@ def test_a_replacement_that_is_none_is_refused(replace: str) -> None:
 
 
 @pytest.mark.parametrize("cold", [False, True])
-def test_a_state_that_was_stored_in_the_middle_of_a_stop_swap_opens_and_finishes(cold: bool) -> None:
+def test_a_state_that_was_stored_in_the_middle_of_a_stop_swap_opens(cold: bool) -> None:
     control = Control(layers()).serve()
     control.ask("scale", matchers=3, strategy="all_at_once")
     while control.machine._shared.transition is None:
@@ -834,6 +834,9 @@ def test_a_state_that_was_stored_in_the_middle_of_a_stop_swap_opens_and_finishes
     shared.stored.strategy = "stop_swap"
     shared.persist()
     control._sort(control.machine._pop_instructions())
-    control = control.restart(cold=cold).serve()
-    control.settle()
-    assert (len(control.slots(MATCHER)), control.machine._shared.stored.strategy) == (3, "waves")
+    control = control.restart(cold=cold)
+    if not cold:
+        control.rejoin()
+    control.serve()
+    assert control.machine._shared.stored.strategy == "waves"
+    assert len(control.slots(MATCHER)) == (1 if cold else 3), "as with any strategy, a cold start ends the operation"
