@@ -51,6 +51,28 @@ CLIENT_HAS_ENDED = "\n* `ConnectionLostError`: The client has ended."
 
 OWN_SECTIONS = ("sinks", "pipeline")
 """The top-level keys whose defaults are empty, but which get a section."""
+TUNING = {
+    "client_limits": ("failures_per_second", "first_frame_bytes"),
+    "flow": (
+        *("publish_pool_bytes", "publish_floor_bytes", "publish_first_window", "flight_bytes"),
+        *("batch_publications", "gather_less_when_idle"),
+    ),
+    "durable": ("unsettled_ranges",),
+    "timing": ("role_heartbeat_ms",),
+    "transitions": (
+        *("wave_groups", "wave_bytes", "wave_floor_bytes", "slow_switch_ms"),
+        *("start_timeout_ms", "prepare_timeout_ms", "move_clients_ms"),
+    ),
+    "output": ("segment_bytes", "compact_below_bytes", "compact_to_bytes"),
+}
+"""The keys that few users can judge, by section. They follow the others in a table of their own."""
+
+
+def _settings_table(settings):
+    rows = [
+        (f"`{one.key}`", f"`{one.value}`" + (f" ({one.remark})" if one.remark else ""), one.meaning) for one in settings
+    ]
+    return table(("key", "default", "description"), rows)
 
 
 def _entry_path(section, field):
@@ -62,11 +84,12 @@ def configuration():
     for section in sections():
         yield f"## {section.key or 'Top level'}"
         yield section.meaning if section.key else ""
-        rows = [
-            (f"`{one.key}`", f"`{one.value}`" + (f" ({one.remark})" if one.remark else ""), one.meaning)
-            for one in section.settings
-        ]
-        yield table(("key", "default", "description"), rows)
+        tuning = TUNING.get(section.key, ())
+        yield _settings_table(one for one in section.settings if one.key not in tuning)
+        if tuning:
+            yield "**Tuning.** These keys adjust internal mechanisms. Change them only for a measured reason."
+            settings = {one.key: one for one in section.settings}
+            yield _settings_table(settings[key] for key in tuning)
         holder = getattr(Config(), section.key) if section.key else Config()
         for field in msgspec.structs.fields(holder):
             if section.key or not (isinstance(getattr(holder, field.name), Settings) or field.name in OWN_SECTIONS):

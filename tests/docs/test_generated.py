@@ -115,6 +115,7 @@ def test_every_key_of_the_configuration_has_a_row():
             yield from (one for field in msgspec.structs.fields(kind) for one in classes(field.type))
         yield from (one for argument in typing.get_args(kind) for one in classes(argument))
 
-    tables = [set(re.findall(r"^\| `(\w+)` ", part, re.MULTILINE)) for part in PAGES["reference/configuration.md"]()]
+    parts = re.split(r"(?m)^##+ ", "\n".join(PAGES["reference/configuration.md"]()))
+    tables = [set(re.findall(r"^\| `(\w+)` ", part, re.MULTILINE)) for part in parts]
     sections = set(classes(Config)) - {Config}
     assert not [kind for kind in sections if set(kind.__struct_fields__) not in tables]
