@@ -7,7 +7,6 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Callable
-from threading import get_ident
 
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.protocol import ClientProtocol
@@ -15,10 +14,6 @@ from cluster.client.core.publishing import CHUNK_BYTES_MAX, Offer
 from cluster.client.core.requests import Request
 from cluster.client.link import Link
 from cluster.errors import ConnectionLostError, KittiwakeError
-
-_forks: list[None] = []  # grows in each forked child
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=lambda: _forks.append(None))
 
 
 class Channel:
@@ -47,7 +42,6 @@ class Channel:
         """The futures on which tasks wait for notifications. Nothing else may keep those tasks alive."""
         self.timeout_s: float | None = None  # how long `publish_many` waits without progress
         self._pid = os.getpid()
-        self._caller = 0, 0  # the thread and the fork count of the last call that passed `check_loop`
         self.failure: ConnectionLostError | None = None
         """Why the client has ended, or None while it is running."""
         self._drained = asyncio.Event()
@@ -61,11 +55,7 @@ class Channel:
     def check_open(self) -> None:
         if self.failure is not None or self.closing:
             raise self.closed_error()
-        # In Python 3.11, finding the running loop costs a system call, so only a burst's first publication does it.
-        is_in_burst = self._flush_handle is not None and self._caller == (get_ident(), len(_forks))
-        if not (is_in_burst and self.loop is not None and self.loop.is_running()):
-            self.check_loop()
-            self._caller = get_ident(), len(_forks)
+        self.check_loop()
 
     def bind(self) -> None:
         """Tie the client to the running event loop and to this process."""
@@ -83,7 +73,7 @@ class Channel:
 
     @property
     def running_loop(self) -> asyncio.AbstractEventLoop:
-        """The running loop without a system call, for callers that have passed `check_loop`."""
+        """The running loop, for callers that have passed `check_loop`."""
         return self.loop or asyncio.get_running_loop()
 
     @property

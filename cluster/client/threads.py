@@ -16,8 +16,8 @@ from cluster.client.notices import LOG
 
 CALLBACKS_MAX = 10_000
 """Maximum calls that wait behind one that does not return. Beyond that, the oldest are dropped and counted."""
-# Since Python 3.14, the current task belongs to the system thread. Before, it belonged to the loop.
-_swap_task: Any = vars(asyncio.tasks).get("_swap_current_task") if sys.version_info >= (3, 14) else None
+_swap_task: Any = vars(asyncio.tasks)["_swap_current_task"]
+"""Sets the current task, which belongs to the system thread and not to the loop."""
 
 
 async def in_thread[T](function: Callable[[], T]) -> T:
@@ -54,7 +54,7 @@ class CallbackThread:
             self._calls.append(function)
             if self._thread is None:
                 thread = threading.Thread(target=self._main, name="kittiwake callbacks", daemon=True)
-                with contextlib.suppress(RuntimeError):  # Python 3.12 starts no thread while it exits
+                with contextlib.suppress(RuntimeError):  # Python starts no thread while it exits
                     thread.start()
                     self._thread = thread
 
@@ -107,7 +107,7 @@ def isolate_greenlet() -> None:
 def _swap_asyncio_state(loop: Any, task: Any, hooks: Any) -> tuple[Any, Any, Any]:
     """Set the system thread's running loop, current task and generator hooks, and return the former ones."""
     former_loop, former_task, former_hooks = asyncio._get_running_loop(), None, sys.get_asyncgen_hooks()
-    if _swap_task is not None and former_loop is not None:  # it accepts only the running loop
+    if former_loop is not None:  # it accepts only the running loop
         former_task = _swap_task(former_loop, None)
     asyncio._set_running_loop(loop)
     if task is not None:

@@ -121,8 +121,6 @@ class Fleet:
                 else:
                     await client.publish(f"trucks/{name}", msgspec.json.encode(reading(name, number)), qos=1)
                 self.acknowledged[name] = number
-                if asyncio.current_task().cancelling():  # on Python 3.11, aiomqtt can swallow a cancellation
-                    return
                 await asyncio.sleep(self.interval_s)
 
     @contextlib.asynccontextmanager

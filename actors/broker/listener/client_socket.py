@@ -192,7 +192,6 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     def write(self, data: list[bytes]) -> None:
         """Write the chunks in order, and abort the connection if its buffer exceeds CLIENT_BUFFER_BYTES."""
         if self._transport is not None and not self._transport.is_closing():
-            # Avoid writelines: in Python 3.12 and 3.13 it does not call pause_writing when the buffer is full.
             self._transport.write(b"".join(data))
             if self._transport.get_write_buffer_size() > CLIENT_BUFFER_BYTES:
                 self.fault = f"it has left more than {CLIENT_BUFFER_BYTES} bytes unread"

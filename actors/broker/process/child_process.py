@@ -127,16 +127,13 @@ class ChildProcess:
 
 
 async def _wait_or_kill(process: asyncio.subprocess.Process) -> None:
-    def kill() -> None:
+    try:
+        async with asyncio.timeout(END_S):
+            await process.wait()
+    except TimeoutError:
         with contextlib.suppress(ProcessLookupError):
             process.kill()
-
-    # Not `asyncio.timeout`: this runs in a cancelled task, where Python 3.11.2 raises CancelledError at the limit.
-    timer = asyncio.get_running_loop().call_later(END_S, kill)
-    try:
         await process.wait()
-    finally:
-        timer.cancel()
 
 
 def ignore_terminal_signals() -> None:

@@ -72,11 +72,11 @@ def test_each_subscription_reads_only_its_own_retained_message(expiry_s, monkeyp
 
 
 def calls_during(action):
-    """Count the calls of Python functions by name, without comprehensions, which only Python 3.11 calls."""
+    """Count the calls of Python functions by name."""
     calls = Counter()
 
     def count(frame, event, _):
-        if event == "call" and not frame.f_code.co_name.endswith("comp>"):
+        if event == "call":
             calls[frame.f_code.co_qualname] += 1
 
     sys.setprofile(count)
