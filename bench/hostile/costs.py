@@ -30,7 +30,7 @@ from typing import Any, Final
 
 from actors.broker.clients.service_login import local_client
 from actors.broker.edge.broker import single_process_broker
-from actors.broker.runtime.garbage import THRESHOLDS
+from actors.broker.process.garbage import THRESHOLDS
 from actors.broker.storage.users_file import write_users
 from actors.services.ngsi import server as ngsi
 from actors.services.web import server as web

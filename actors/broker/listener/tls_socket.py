@@ -112,7 +112,7 @@ class TlsSocket(asyncio.BufferedProtocol):
             self._client.connection_lost(exc)
         else:
             self._handshakes.lost(self, self._address, self._reason)
-        del self._client  # it refers back to this object, and old cycles are hardly ever freed (`runtime/garbage.py`)
+        del self._client  # it refers back to this object, and old cycles are hardly ever freed (`process/garbage.py`)
 
     def pause_writing(self) -> None:
         if self._stage in _ESTABLISHED:

@@ -78,7 +78,7 @@ class WebSocket:
         self.is_over = True
 
     def release(self) -> None:
-        """Break the library's reference cycles (`runtime/garbage.py`). No method may be called afterwards."""
+        """Break the library's reference cycles (`process/garbage.py`). No method may be called afterwards."""
         error: BaseException | None = self._frames.handshake_exc
         while error is not None:  # the refused request holds its error, and the error's frames hold the request
             error.__traceback__, error = None, error.__context__

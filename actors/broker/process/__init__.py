@@ -4,6 +4,7 @@ logs           the format of every process's log, and summaries of repeated line
 streams        keeps a blocked or broken stdout or stderr from harming a long-running command
 priority       lowers the scheduling priority of long computations
 tasks          keeps background tasks alive
+garbage        keeps the pauses of the garbage collector short
 release        keeps processes of different releases out of one cluster
 child_process  runs the web, sink and pipeline processes, and restarts them
 process_table  reads processes and their listening sockets

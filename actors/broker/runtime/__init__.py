@@ -5,7 +5,6 @@ idling          decides when a process is idle, and may tick less often
 busy_time       counts the time for which an event loop does not sleep
 pacing          decides from the idle time how long to wait for a batch
 main_thread     lets the main thread of a Ray worker sleep
-garbage         keeps the pauses of the garbage collector short
 start           opens the ports and files of a slice or the coordinator, and creates its shell
 host            runs several slices on one event loop
 lanes           the acknowledged links to peers, with reconnection

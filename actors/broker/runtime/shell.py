@@ -27,10 +27,10 @@ from typing import TYPE_CHECKING, Protocol
 from actors.broker.listener.certificate_files import CertificateFiles
 from actors.broker.listener.clients import Clients
 from actors.broker.listener.gathering import Pace
+from actors.broker.process.garbage import collect_while_idle
 from actors.broker.process.logs import AUDIT
 from actors.broker.runtime.busy_time import busy_time
 from actors.broker.runtime.filter_worker import Worker
-from actors.broker.runtime.garbage import collect_while_idle
 from actors.broker.runtime.idling import IDLE_AFTER_NS, TICKS_PER_ACK, Idling, is_measurement, is_passing, is_routine
 from actors.broker.runtime.lanes import TURN_NS, Lanes
 from actors.broker.runtime.local_lanes import LocalLanes

@@ -13,8 +13,8 @@ from typing import Any
 
 import ray
 
+from actors.broker.process.garbage import tune_collector
 from actors.broker.process.logs import write_summaries
-from actors.broker.runtime.garbage import tune_collector
 from cluster.config import Config
 from cluster.config.machines import processes_fitting
 from cluster.messages import Node

@@ -14,9 +14,9 @@ import msgspec
 from click.core import ParameterSource
 from msgspec.structs import replace
 
+from actors.broker.process.garbage import tune_collector
 from actors.broker.process.logs import Info, announce, logging_to_stderr, report
 from actors.broker.process.streams import guard_streams, print_first
-from actors.broker.runtime.garbage import tune_collector
 from actors.broker.startup.run_files import listed_directories, running, running_at
 from actors.broker.startup.services import notify_ready
 from actors.tools.commands.choosing import chosen_config, given_config, named

@@ -1,4 +1,4 @@
-"""No kind of connection leaves a reference cycle, because `runtime/garbage.py` hardly ever collects old ones.
+"""No kind of connection leaves a reference cycle, because `process/garbage.py` hardly ever collects old ones.
 
 The clients are blocking sockets in a thread, which leave no garbage of their own. The event loop is uvloop, as in every
 process that tunes the collector.

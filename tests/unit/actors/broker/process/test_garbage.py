@@ -6,7 +6,7 @@ from unittest.mock import call, patch
 
 from actors.broker.listener import clients
 from actors.broker.listener.client_socket import ClientSocket
-from actors.broker.runtime import garbage
+from actors.broker.process import garbage
 
 
 def test_only_growth_allows_a_full_collection():
