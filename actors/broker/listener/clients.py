@@ -8,7 +8,6 @@ event loop. Its reads go through Gathering, which batches them.
 import asyncio
 import contextlib
 import errno
-import gc
 import logging
 import socket
 import time
@@ -30,6 +29,7 @@ from actors.broker.listener.siblings import Siblings
 from actors.broker.listener.socket_passing import PassedSocket
 from actors.broker.listener.socket_state import acknowledge_now, has_unread, limit_unread, waited
 from actors.broker.listener.tls_socket import TlsSocket
+from actors.broker.process.garbage import collect_young
 from cluster.config import ClientPort
 from cluster.messages import (
     ClientBytes,
@@ -403,7 +403,7 @@ class Clients:
         client.number = self._next_number
         self._next_number += 1
         if not client.number % COLLECT_EVERY:
-            gc.collect(1)
+            collect_young()
         self.sockets[client.number] = client
         passed = client.passed
         state = b"" if passed is None else passed.state

@@ -3,67 +3,84 @@
 The data path creates no reference cycles, and neither do clients that come and go. `tests/sim/churn.py` checks that for
 the state machines, and `tests/integration/actors/test_reference_cycles.py` for real sockets. Objects that have survived
 two collections are therefore hardly ever garbage, and are scanned again only rarely.
+
+Python never starts a full collection itself. It would do so after some reconnects of a large fleet, although the memory
+in use has not grown, and the pause would exceed `timing.role_lost_ms`. The shell's tick starts those that are due.
 """
 
 import gc
 import sys
 
-THRESHOLDS = 20_000, 0, 1 << 30
+IS_INCREMENTAL = sys.version_info < (3, 14, 5)
+"""Whether the collector has only two generations, and scans a part of the old one whenever it starts by itself.
+
+No threshold prevents those scans, which pause a process with 60,000 devices for half a second. The tick therefore
+collects the young generation before Python would.
+"""
+YOUNG_OBJECTS = 20_000
+"""The surplus of allocations at which the young generation is collected."""
+THRESHOLDS = (50 * YOUNG_OBJECTS if IS_INCREMENTAL else YOUNG_OBJECTS), 0, 1 << 30
 """The arguments of `gc.set_threshold`.
 
-The middle generation is emptied at every other collection, so it never holds the objects of thousands of logins. Python
-never starts a full collection itself. It would do so after some reconnects of a large fleet, although the memory in use
-has not grown, and the pause would exceed `timing.role_lost_ms`.
+The middle generation is emptied at every other collection, so it never holds the objects of thousands of logins.
 """
 GROWTH_BLOCKS = 40_000_000
 """A full collection follows once the process has gained this many memory blocks. 100,000 devices take a third of it."""
 MEASURE_EVERY = 200
 """The number of collections between two counts of the blocks, which take milliseconds."""
-IDLE_AFTER = 5
-"""An idle process runs a full garbage collection once it has collected the middle generation this many times."""
+IDLE_AFTER = 10
+"""An idle process runs a full collection once this many others have run since the last."""
 IDLE_BLOCKS = 200_000
 """The most memory blocks, beyond the exempt ones, with which an idle process collects fully. That takes about 30 ms."""
 
-_exempt_blocks = 0  # the memory blocks that `tune_collector` has frozen
-_counted_at = 0  # the number of collections at which `collect_while_idle` last counted the blocks
+
+class FullCollections:
+    """Starts a full collection if the process has grown much, or is small and idle. Create it after `gc.freeze`."""
+
+    def __init__(self) -> None:
+        self._exempt_blocks = sys.getallocatedblocks()
+        self._start_again()
+
+    def _start_again(self) -> None:
+        self._blocks = sys.getallocatedblocks()
+        # The number of collections at the last full one, and at the last count of the blocks.
+        self._collected_at = self._counted_at = _collections()
+
+    def tick(self, *, is_idle: bool) -> None:
+        collections = _collections()
+        may_tidy = is_idle and collections >= self._collected_at + IDLE_AFTER
+        if collections < self._counted_at + (1 if may_tidy else MEASURE_EVERY):
+            return
+        self._counted_at, blocks = collections, sys.getallocatedblocks()
+        if blocks > self._blocks + GROWTH_BLOCKS or (may_tidy and blocks < self._exempt_blocks + IDLE_BLOCKS):
+            gc.collect()
+            self._start_again()
+
+
+_full_collections: FullCollections | None = None  # set by `tune_collector`
 
 
 def tune_collector() -> None:
     """Exempt the loaded modules from all later collections, and set the thresholds. Call this once they are loaded."""
-    global _exempt_blocks
+    global _full_collections
     gc.collect()
     gc.freeze()
-    _exempt_blocks = sys.getallocatedblocks()
     gc.set_threshold(*THRESHOLDS)
-    gc.callbacks.append(_GrowthWatch())
+    _full_collections = FullCollections()
 
 
-class _GrowthWatch:
-    """A callback of the collector that allows one full collection whenever the process has grown by GROWTH_BLOCKS."""
-
-    def __init__(self) -> None:
-        self._blocks = sys.getallocatedblocks()
-        self._collections = 0
-
-    def __call__(self, phase: str, info: dict[str, int]) -> None:
-        if phase != "stop":
-            return
-        if info["generation"] == 2:  # a full collection has ended
-            self._blocks = sys.getallocatedblocks()
-            gc.set_threshold(*THRESHOLDS)
-        else:
-            self._collections += 1
-            if not self._collections % MEASURE_EVERY and sys.getallocatedblocks() > self._blocks + GROWTH_BLOCKS:
-                gc.set_threshold(*THRESHOLDS[:2], 0)  # lets Python start a full collection
+def collect_young() -> None:
+    """Collect every generation but the oldest."""
+    gc.collect(0 if IS_INCREMENTAL else 1)
 
 
-def collect_while_idle() -> None:
-    """Collect all generations, if that is both due and quick."""
-    global _counted_at
-    collections = gc.get_count()[2]  # of the middle generation, since the last full collection
-    # Counting the blocks of a large process takes milliseconds, so it is not repeated on every idle tick.
-    if collections >= IDLE_AFTER and collections != _counted_at and gc.get_threshold() == THRESHOLDS:
-        _counted_at = collections
-        if sys.getallocatedblocks() < _exempt_blocks + IDLE_BLOCKS:
-            _counted_at = 0
-            gc.collect()
+def collect_if_due(*, is_idle: bool) -> None:
+    """Run the collections that Python does not start itself. Call this on every tick."""
+    if _full_collections is not None:
+        if IS_INCREMENTAL and gc.get_count()[0] > YOUNG_OBJECTS:
+            collect_young()
+        _full_collections.tick(is_idle=is_idle)
+
+
+def _collections() -> int:
+    return sum(generation["collections"] for generation in gc.get_stats())

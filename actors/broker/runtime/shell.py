@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Protocol
 from actors.broker.listener.certificate_files import CertificateFiles
 from actors.broker.listener.clients import Clients
 from actors.broker.listener.gathering import Pace
-from actors.broker.process.garbage import collect_while_idle
+from actors.broker.process.garbage import collect_if_due
 from actors.broker.process.logs import AUDIT
 from actors.broker.runtime.busy_time import busy_time
 from actors.broker.runtime.filter_worker import Worker
@@ -630,12 +630,11 @@ class Shell:
             self._handled_ns += round((tick_s - TICK_S) * 1e9)  # the longer wait is no part of a stall
             main_thread.sleep(tick_s - AWAKE_S)
             self.active.clear()
-            if self._serves_clients:
-                collect_while_idle()
         else:
             if idling is not None and not self._is_coordinator:
                 main_thread.doze()
             self.active.set()
+        collect_if_due(is_idle=self._serves_clients and not self.active.is_set())
         self._ticker = self._loop.call_later(tick_s, self._tick)
 
     def _flush_if_running(self) -> None:
