@@ -12,8 +12,6 @@ the same offsets). A run is the hits of one publication for one client.
     payload        the concatenated publications
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel import strings
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.entries import ACCEPTED

@@ -4,8 +4,6 @@
 selects its match bitmap. A *section* of that bitmap covers one leaf of 256 subscriptions in `order.py`.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel import records, tiles
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.layout import (

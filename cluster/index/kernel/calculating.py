@@ -5,8 +5,6 @@ below 2**53. A program that meets a larger number, or compares two values that a
 Python then supplies its value, and matches the batch again.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel import programs
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.entries import BOOLEAN, DOUBLE, NIL

@@ -1,7 +1,5 @@
 """The numba decorator used by all compiled functions of the index."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from numba import njit

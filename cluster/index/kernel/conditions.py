@@ -11,8 +11,6 @@ Every pattern is treated as a LIKE pattern, split at `%` into pieces that are ma
 bytes is equivalent to matching characters, because ANY_ONE consumes a whole character.
 """
 
-from __future__ import annotations
-
 RANGE, PIECES = 1, 2
 HAS_LOW, LOW_OPEN, HAS_HIGH, HIGH_OPEN = 1, 2, 4, 8
 RANGE_FLAGS, RANGE_LOW_LENGTH, RANGE_BOUNDS = 1, 8, 16  # field offsets

@@ -1,7 +1,5 @@
 """Adds subscriptions to the index and removes them."""
 
-from __future__ import annotations
-
 from cluster.index.kernel import filing, order, records, table
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.layout import (

@@ -1,7 +1,5 @@
 """The value kinds and rejection codes that the publication parser (`walk.py`) produces."""
 
-from __future__ import annotations
-
 ENTRY_NAME, ENTRY_VALUE, ENTRY_DERIVED, ENTRY_BYTES = 8, 16, 24, 32  # words 1 to 3 of a parsed attribute, and its size
 
 # Value kinds. WHOLE is an integer >= 0 and NEGATIVE one below 0, which together cover int64 and uint64.

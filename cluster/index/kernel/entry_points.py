@@ -3,8 +3,6 @@
 All arguments and results are 64-bit integers or addresses. The wrapped functions describe them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cluster.index.kernel import answering, edit, filing, numbers, packing, predicates, search

@@ -15,8 +15,6 @@ re-evaluates all conjunctions when the publication or conjunction count has mult
 become much more frequent.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel import tiles
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.inputs import EQUAL, SET, STRING

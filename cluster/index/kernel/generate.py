@@ -1,15 +1,13 @@
 """Compile the index's entry points to `kernels.bc`, portable LLVM bitcode for 64-bit processors.
 
-    uv run --isolated --no-project -p 3.11 --with numba==0.61.2,msgpack,msgspec python -m cluster.index.kernel.generate
+    uv run --isolated --no-project -p 3.14 --with numba==0.68.1,msgpack,msgspec python -m cluster.index.kernel.generate
 
 This takes a few minutes on x86-64 Linux, and is reproducible. The bitcode contains a digest of its sources, ignoring
 comments, docstrings and whitespace, and a test fails if the digest is out of date.
 
-LLVM reads only bitcode from the same or older versions. This old numba is used so that llvmlite 0.44 and later can load
-the file. Each entry point is wrapped in a plain C function, to hide numba's calling convention.
+LLVM reads only bitcode from the same or older versions. The llvmlite of this numba is therefore the lowest that
+`pyproject.toml` may allow. Each entry point is wrapped in a plain C function, to hide numba's calling convention.
 """
-
-from __future__ import annotations
 
 import ast
 import hashlib
@@ -30,10 +28,10 @@ from cluster.language.normal import ANY_KIND, BOOL, NUMBER, STRING
 
 COMMAND = (
     # the bytecode, and so the output, depends on the Python version
-    "uv run --isolated --no-project -p 3.11 --with numba==0.61.2,msgpack,msgspec "
+    "uv run --isolated --no-project -p 3.14 --with numba==0.68.1,msgpack,msgspec "
     "python -m cluster.index.kernel.generate"
 )
-LLVM = 15
+LLVM = 22
 PROCESSOR = "haswell"
 """The processor whose vector width the optimiser targets. The bitcode has no processor-specific instructions."""
 _FOLDER = Path(__file__).parent

@@ -8,8 +8,6 @@ prefetched and pipelined: positions are read one leaf later, and marks written t
 transposes the marks into the per-slot hit bitmaps. `tiles.py` defines clusters, blocks, columns and codes.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel import blocks, tiles
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.layout import (

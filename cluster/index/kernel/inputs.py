@@ -1,7 +1,5 @@
 """Opcodes and flags of the intermediate filter format that `packing.py` writes and `records.py` reads and documents."""
 
-from __future__ import annotations
-
 IN_EQUAL, IN_SET, IN_STRING, IN_RANGE, IN_EXACT, IN_KINDS, IN_NEAR = range(1, 8)
 
 # Flags of an EXACT range, including each bound's value kind (DOUBLE, WHOLE or NEGATIVE).

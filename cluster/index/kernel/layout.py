@@ -8,10 +8,7 @@ Ids of conjunctions, predicates, attributes and clusters start at 1; 0 means non
 mapping. Each region is an array indexed by id, of 64-bit words unless marked u32 or double.
 """
 
-from __future__ import annotations
-
 import mmap
-import sys
 
 REGION_BITS = 33  # 8 GB of address space each
 STAGGER = 4096 + 64
@@ -193,15 +190,11 @@ def pool_start(size_class: int) -> int:
     return POOL + size_class * REGION_STEP
 
 
-# Python names this flag only since 3.13. macOS reserves no memory for a mapping, even without the flag.
-_MAP_NORESERVE = getattr(mmap, "MAP_NORESERVE", 0x4000 if sys.platform == "linux" else 0)
-
-
 def reserve() -> mmap.mmap:
     """Reserve a zero-filled mapping for an index. It takes about 1 TB of address space, but no memory yet.
 
     Raises:
         OSError: Address space is limited, by `ulimit -v` or vm.overcommit_memory=2.
     """
-    flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | _MAP_NORESERVE
+    flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | mmap.MAP_NORESERVE
     return mmap.mmap(-1, MAPPING_BYTES, flags=flags)

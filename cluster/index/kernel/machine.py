@@ -4,8 +4,6 @@ All addresses and words are signed 64-bit integers, because numba converts mixed
 floats. Nothing here checks bounds. Each intrinsic returns its signature and a function that emits its LLVM IR.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -7,8 +7,6 @@ incrementally, so that the tables shrink. All functions take four offsets from `
 `highest` id and the head of the `free` list, and the u32 arrays of that list's links, `nexts` and `befores`.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.machine import load32, load64, store32, store64
 

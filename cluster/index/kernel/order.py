@@ -7,8 +7,6 @@ ns each, where sorting would take tens. An insertion moves at most 256 positions
 A single dense rank over all subscriptions would need periodic rebuilds, which pause matching.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.layout import (
     C_POSITION,

@@ -1,5 +1,3 @@
 """Result codes of `packing.pack`, which parses an encoded filter for the index."""
 
-from __future__ import annotations
-
 PACKED, NOT_UNDERSTOOD, TOO_LARGE, TOO_MANY_ATTRIBUTES = range(4)

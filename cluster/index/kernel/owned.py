@@ -1,7 +1,5 @@
 """Drops the matches of subscriptions that another matcher owns. During rebalancing, both matchers index them."""
 
-from __future__ import annotations
-
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.machine import load16, load64, shift_right, store64
 from cluster.index.kernel.search import F_HITS, F_HITS_AT, F_RUNS, F_RUNS_AT, RUN_BYTES, RUN_CLIENT, RUN_FIRST_HIT

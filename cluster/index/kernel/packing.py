@@ -10,8 +10,6 @@ Within 2**53, an open bound becomes a closed bound at the adjacent double. Large
 also written as an exact constraint; see `records.py`.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel import inputs, predicates, strings
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.conditions import ANY_ONE, PIECES, RANGE

@@ -8,8 +8,6 @@ can update that cell. The kind says which other references must be updated:
     NODE   its children's owner cells and parent refs
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.layout import (
     C_LEAF,

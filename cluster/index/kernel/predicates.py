@@ -13,8 +13,6 @@ a cluster is filed under them, and are otherwise evaluated on demand by `is_true
 A predicate's `meta` is `type | kind << 8 | attribute << 16`. Its *body* holds its string, or its members as u32.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel import numbers, strings, table
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.entries import DOUBLE, NEGATIVE, TEXT, WHOLE

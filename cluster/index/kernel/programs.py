@@ -4,8 +4,6 @@ A program is a header of three words, followed by steps in postfix order. A step
 argument. The argument of LOAD is an attribute id, that of CONSTANT a double, and that of COMPARE a mask of outcomes.
 """
 
-from __future__ import annotations
-
 # Indexes of the header words: the attribute that gets the result, the number of steps, and whether Python must help.
 TARGET, STEPS, UNDECIDED, HEAD = range(4)
 

@@ -15,8 +15,6 @@ A value is one word, or length-prefixed bytes padded to words. A bound beyond 2*
 only widen the RANGE, and an additional EXACT operation makes the final decision.
 """
 
-from __future__ import annotations
-
 import math
 
 from cluster.index.kernel import predicates

@@ -11,8 +11,6 @@ numbers a publication within that group. In the read phase, a `leaf` is a sectio
 and a `row` is an index into the output's subscription ids.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel import blocks, groups, predicates, setting
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.entries import ACCEPTED, ENTRY_BYTES

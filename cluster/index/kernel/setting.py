@@ -13,8 +13,6 @@ String predicates are tested one by one, so a direct-mapped cache stores which o
                       16: the value, padded to a multiple of 8 bytes, and then the true predicates (u32 each)
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel import calculating, filing, predicates, strings
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.entries import BOOLEAN, ENTRY_BYTES, ENTRY_DERIVED, ENTRY_NAME, ENTRY_VALUE, NIL, TEXT

@@ -3,8 +3,6 @@
 A byte with `byte & 0xC0 == 0x80` continues a character, so the wildcard ANY_ONE skips it and never starts on it.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel import conditions
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.conditions import ANY_ONE, HAS_HIGH, HAS_LOW, HIGH_OPEN, LOW_OPEN, RANGE, RANGE_BOUNDS

@@ -1,7 +1,5 @@
 """Field offsets and type codes of the index's data structures, shared by the compiled code and the tests."""
 
-from __future__ import annotations
-
 from cluster.index.kernel.layout import POOL_SIZES
 
 # Kinds of blocks, see pool.py.

@@ -4,8 +4,6 @@ A table consists of three u32 arrays, `heads` (by bucket), `nexts` and `hashes` 
 the bucket count. Chains end in 0, and the load factor is at most about 1. Source: Litwin, Linear hashing, VLDB 1980.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.machine import load32, load64, store32, store64
 

@@ -25,8 +25,6 @@ blocks.
 Sources: sort-tile-recursive packing (Leutenegger et al., ICDE 1997); Guttman's R-trees.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel import numbers, predicates, strings, table
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.layout import (

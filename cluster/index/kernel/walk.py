@@ -11,8 +11,6 @@ Each attribute becomes an entry of four words, so that later steps need not pars
 The hash has a fixed seed. Lookups also compare the bytes, so collisions only cost time.
 """
 
-from __future__ import annotations
-
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.entries import (
     ACCEPTED,
