@@ -9,7 +9,7 @@ from pathlib import Path
 
 import yaml
 
-from configs.grafana.rendering.prometheus import Prometheus, PrometheusError
+from tests.support.metrics.prometheus import Prometheus, PrometheusError
 
 CONFIGS = Path(__file__).parents[2] / "configs"
 PROGRAM = shutil.which("prometheus")

@@ -14,9 +14,9 @@ from typing import Any
 from actors.launch import Broker
 from cluster.config import Transitions
 from cluster.errors import KittiwakeError
-from configs.grafana.rendering import render
-from configs.grafana.rendering.prometheus import Series
 from tests.live.prometheus_server import SCRAPE_S
+from tests.support.metrics.boards import panels, prometheus_boards
+from tests.support.metrics.prometheus import Series
 from tests.support.metrics.rules import rules
 from tests.support.processes import Up, lives
 from tests.support.waiting import WAIT_LIMIT_S, wait_for
@@ -77,9 +77,9 @@ def settings_for(cluster, store_url):
 
 def boards() -> Iterator[tuple[str, str]]:
     """Yield (where, expression) for each query of a panel and each annotation."""
-    for path in render.prometheus_boards():
+    for path in prometheus_boards():
         board = json.loads(path.read_text(encoding="utf-8"))
-        for panel in render.panels(board):
+        for panel in panels(board):
             for target in panel["targets"]:
                 yield f"{path.stem}: {panel['title']} {target['refId']}", target["expr"]
         for one in board["annotations"].get("list", []):

@@ -13,9 +13,9 @@ import pytest
 from bench.common.brokers import command_process
 from bench.common.process import free_ports
 from cluster import connect
-from configs.grafana.rendering import render
 from tests.live.prometheus_server import PROGRAM, SCRAPE_S, prometheus
 from tests.live.support import EXPRESSIONS, has_data, until
+from tests.support.metrics.boards import Window
 from tests.support.metrics.queries import selectors
 from tests.support.metrics.rules import ALERTS
 
@@ -60,7 +60,7 @@ async def watch(directory, server, port, refusing):
     def wrong():
         for where, expr in EXPRESSIONS:
             if where.startswith(BOARDS) and not where.endswith(MAY_BE_EMPTY):
-                window = render.Window(start_s, time.time(), SCRAPE_S, "site")
+                window = Window(start_s, time.time(), SCRAPE_S, "site")
                 series = server.range(window.fill(expr), window.start_s, window.end_s, window.step_s)
                 if not has_data(series) or (where in POSITIVE and max(max(one.values) for one in series) <= 0):
                     yield where
@@ -86,7 +86,7 @@ async def watch(directory, server, port, refusing):
             pytest.fail(f"without the expected data: {list(wrong())}")
         finally:
             publishing.cancel()
-    return render.Window(start_s, time.time(), SCRAPE_S, "site")
+    return Window(start_s, time.time(), SCRAPE_S, "site")
 
 
 def test_the_panels_show_devices_rules_sinks_and_the_uplink(tmp_path):
@@ -100,4 +100,3 @@ def test_the_panels_show_devices_rules_sinks_and_the_uplink(tmp_path):
         for name in {one.name for rule in ALERTS for one in selectors(rule["expr"])}:
             if name.startswith(("kittiwake_sink", "kittiwake_uplink", "kittiwake_outbox")):
                 assert has_data(server.range(name, window.start_s, window.end_s, window.step_s)), name
-        render.render([render.FOLDER / f"{name}.json" for name in BOARDS], server, window, tmp_path)

@@ -21,16 +21,15 @@ from bench.common.process import free_ports
 from cluster.config import ClientPort, Config, Metrics, OutputSettings, ProcessSettings, Transitions
 from cluster.metrics.catalogue import GROUPS, OUTPUT, PIPELINE, SINKS
 from cluster.uplink.metrics import UPLINK_METRICS
-from configs.grafana.rendering import render
-from configs.grafana.rendering.prometheus import Prometheus
 from tests.live.metrics_support import check_books, check_found_alike, scrape
 from tests.live.prometheus_server import CONFIGS, PROGRAM, SCRAPE_S, prometheus
 from tests.live.support import EXPRESSIONS, has_data, until
 from tests.live.traffic import traffic
+from tests.support.metrics.boards import Window
+from tests.support.metrics.prometheus import Prometheus
 from tests.support.metrics.queries import selectors
 from tests.support.metrics.rules import ALERTS, RECORDED
 from tests.support.processes import PATIENT
-from tests.support.selection import slow
 from tests.support.waiting import WAIT_LIMIT_S
 
 pytestmark = [
@@ -60,7 +59,7 @@ OCCASIONAL = ("transitions: Requested change A", "autoscaler: Serial fraction (K
 """Queries that have data only if a scrape falls into a scaling operation, or if the load is high enough."""
 
 
-def missing(server: Prometheus, window: render.Window) -> dict[str, str]:
+def missing(server: Prometheus, window: Window) -> dict[str, str]:
     """Return the expressions without data, by location, except those on metrics that this cluster lacks."""
     # Both queries use the same instants, because a metric can first appear in a scrape after the last of them.
     instants = window.start_s, window.end_s, window.step_s
@@ -125,7 +124,7 @@ def policy(directory: Path) -> str:
 
 
 @pytest.fixture(scope="module")
-def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Prometheus, render.Window]]:
+def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Prometheus, Window]]:
     """Yield a Prometheus that has scraped the whole scenario, and its time range. The cluster has stopped by then."""
     directory = tmp_path_factory.mktemp("watched")
     port = free_ports(2)
@@ -143,8 +142,8 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Promethe
     with prometheus(directory / "prometheus", port + 1, port) as server:
         start_s = time.time()
 
-        def window() -> render.Window:
-            return render.Window(start_s, time.time(), SCRAPE_S, NAME)
+        def window() -> Window:
+            return Window(start_s, time.time(), SCRAPE_S, NAME)
 
         async def story() -> None:
             async with launch(config) as broker:
@@ -182,7 +181,7 @@ async def bounded(work: Coroutine[Any, Any, None]) -> None:
         await work
 
 
-def test_every_panel_and_recorded_rule_has_data(watched: tuple[Prometheus, render.Window]) -> None:
+def test_every_panel_and_recorded_rule_has_data(watched: tuple[Prometheus, Window]) -> None:
     server, window = watched
     assert not missing(server, window)
     # The metrics show the fixture's layer sizes, transitions and recovery.
@@ -194,21 +193,21 @@ def test_every_panel_and_recorded_rule_has_data(watched: tuple[Prometheus, rende
     assert {one.labels["slot"] for one in written if max(one.values) > 0} == {"0", "1"}, "both have written"
 
 
-def test_every_metric_of_the_output_is_there(watched: tuple[Prometheus, render.Window]) -> None:
+def test_every_metric_of_the_output_is_there(watched: tuple[Prometheus, Window]) -> None:
     server, window = watched
     for metric in OUTPUT:
         series = server.range(f'{metric.name}{{cluster="{NAME}"}}', window.start_s, window.end_s, SCRAPE_S)
         assert has_data(series), f"nothing exports {metric.name}"
 
 
-def test_every_rule_is_evaluated_without_an_error(watched: tuple[Prometheus, render.Window]) -> None:
+def test_every_rule_is_evaluated_without_an_error(watched: tuple[Prometheus, Window]) -> None:
     server, _ = watched
     groups = server.get("rules")["groups"]
     states = {rule["name"]: (rule["health"], rule.get("lastError")) for group in groups for rule in group["rules"]}
     assert states == dict.fromkeys([*(rule["alert"] for rule in ALERTS), *RECORDED], ("ok", None))
 
 
-def test_what_alerts_watch_exists(watched: tuple[Prometheus, render.Window]) -> None:
+def test_what_alerts_watch_exists(watched: tuple[Prometheus, Window]) -> None:
     """Alert expressions are empty on a healthy cluster, so check that the metrics they use exist."""
     server, window = watched
     names = {one.name for rule in ALERTS for one in selectors(rule["expr"])} - NOT_HERE
@@ -218,7 +217,7 @@ def test_what_alerts_watch_exists(watched: tuple[Prometheus, render.Window]) -> 
         assert has_data(series), f"nothing exports {name}"
 
 
-def test_series_are_few_and_none_is_of_a_client(watched: tuple[Prometheus, render.Window]) -> None:
+def test_series_are_few_and_none_is_of_a_client(watched: tuple[Prometheus, Window]) -> None:
     server, window = watched
     found = server.range('count by (__name__) ({__name__=~"kittiwake_.*"})', window.start_s, window.end_s, SCRAPE_S)
     assert max(max(one.values) for one in found) <= 1000
@@ -229,18 +228,6 @@ def test_series_are_few_and_none_is_of_a_client(watched: tuple[Prometheus, rende
         if (name, value) != ("limit", "subscriber")
     }
     assert not [value for value in values if "subscriber" in value or "publisher-" in value or "rounder" in value]
-
-
-@pytest.mark.parametrize("names", ["transitions", slow("*")])
-def test_panels_are_drawn(watched: tuple[Prometheus, render.Window], tmp_path: Path, names: str) -> None:
-    server, window = watched
-    files = [path for path in render.prometheus_boards() if path.match(f"{names}.json")]
-    written = render.render(files, server, window, tmp_path)
-    assert [path.stem for path in written] == [path.stem for path in files] != []
-    for path in written:
-        assert path.read_bytes().startswith(b"\x89PNG")
-        if path.stem != "edges":  # this cluster has no uplink
-            assert path.stat().st_size > 50_000, f"{path.name} is nearly empty"
 
 
 def test_the_committed_configuration_is_what_ran() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import yaml
 
-from configs.grafana.rendering.render import prometheus_boards
+from tests.support.metrics.boards import prometheus_boards
 
 FILES = prometheus_boards()
 Document = dict[str, Any]

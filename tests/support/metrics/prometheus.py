@@ -1,8 +1,6 @@
 """A minimal client for the Prometheus HTTP API."""
 
 import json
-import math
-import re
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -25,37 +23,11 @@ class Series:
     times: tuple[float, ...]
     values: tuple[float, ...]
 
-    def name(self, legend: str) -> str:
-        """Return the series name as Grafana shows it: the legend with `{{label}}` substituted, or all labels."""
-        if not legend:
-            shown = ", ".join(f"{key}={value}" for key, value in sorted(self.labels.items()) if key != "__name__")
-            return shown or self.labels.get("__name__", "value")
-        for key, value in self.labels.items():
-            legend = legend.replace("{{" + key + "}}", value)
-        return legend
-
-
-def filled(expr: str, *, scrape_s: float, step_s: float, cluster: str) -> str:
-    """Substitute Grafana's variables in a PromQL expression. `$layer` and `$edge` match everything."""
-    rate_s = math.ceil(max(4 * scrape_s, step_s + scrape_s))
-    known = {
-        "__rate_interval": f"{rate_s}s",
-        "__interval": f"{math.ceil(step_s)}s",
-        "cluster": cluster,
-        "layer": ".+",
-        "edge": ".*",
-    }
-    for name in sorted(known, key=len, reverse=True):
-        expr = expr.replace("${" + name + "}", known[name]).replace("$" + name, known[name])
-    return expr
-
 
 class Prometheus:
     """A client for one Prometheus server. All methods can raise PrometheusError."""
 
     def __init__(self, url: str) -> None:
-        if urllib.parse.urlsplit(url).scheme not in ("http", "https"):
-            raise PrometheusError(f"{url!r} is not an http or https URL")
         self._url = url.rstrip("/")
 
     def range(self, expr: str, start_s: float, end_s: float, step_s: float) -> list[Series]:
@@ -69,16 +41,6 @@ class Prometheus:
         if answer["resultType"] == "scalar":
             return [_series({}, [answer["result"]])]
         return [_series(one["metric"], [one["value"]]) for one in answer["result"]]
-
-    def scrape_interval_s(self) -> float:
-        """Return the scrape interval of the Kittiwake targets, or 60 s if there are none."""
-        active = self._get("targets", {"state": "active"})["activeTargets"]
-        intervals = [_seconds(one["scrapeInterval"]) for one in active if one["scrapePool"] == "kittiwake"]
-        return max(intervals, default=60.0)
-
-    def clusters(self) -> list[str]:
-        """Return the names of the Kittiwake clusters that Prometheus has metrics for."""
-        return sorted(one.labels.get("cluster", "") for one in self.now("max by (cluster) (kittiwake_slices)"))
 
     def get(self, endpoint: str) -> dict[str, object]:
         """Return the data of an API endpoint such as `rules` or `targets`."""
@@ -107,9 +69,3 @@ class Prometheus:
 
 def _series(labels: Mapping[str, str], points: list[tuple[float, str]]) -> Series:
     return Series(labels, tuple(time for time, _ in points), tuple(float(value) for _, value in points))
-
-
-def _seconds(text: str) -> float:
-    """Convert a Prometheus duration such as `1m30s` to seconds."""
-    units = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800, "y": 31536000}
-    return sum(float(number) * units[unit] for number, unit in re.findall(r"(\d+)(ms|[smhdwy])", text))
