@@ -11,7 +11,7 @@ EXTRA_OF = {
     **dict.fromkeys(_BROKER.split(), "broker"),
     **dict.fromkeys(("pyspark", "py4j", "deltalake"), "spark"),
     **dict.fromkeys(("pandas", "matplotlib"), "analytics"),
-    **dict.fromkeys(("cronsim", "pyroaring", "cbor2", "google", "tzdata"), "broker"),
+    **dict.fromkeys(("cronsim", "pyroaring", "cbor2", "google", "tzdata", "psutil"), "broker"),
     "aiohttp": "web",
     **dict.fromkeys(("re2", "httptools"), "ngsi"),
     "psycopg": "postgres",

@@ -1,13 +1,12 @@
-"""Reads processes and their listening sockets from /proc.
+"""Describes this machine's processes and their listening sockets.
 
-Without /proc, as on macOS, the program `ps` describes the processes, and no listening sockets are found.
+The client commands use `started_at` and `exists`, and are installed without psutil, so it is imported where it is used.
 """
 
 import calendar
 import contextlib
 import ipaddress
 import os
-import struct
 import subprocess
 import time
 from collections.abc import Iterable, Iterator
@@ -16,8 +15,7 @@ from typing import NamedTuple
 
 HAS_PROC = Path("/proc/self/stat").exists()
 
-_LISTEN = "0A"  # a socket's state in /proc/net/tcp
-_PARENT, _START_TIME = 1, 19  # positions in the result of `_stat`
+_START_TIME = 19  # its position in the result of `_stat`
 
 
 class ListeningProcess(NamedTuple):
@@ -28,14 +26,16 @@ class ListeningProcess(NamedTuple):
 
 def parents() -> dict[int, int]:
     """Return the pid of each process's parent, by pid."""
-    if not HAS_PROC:
-        return {int(pid): int(parent) for pid, parent in map(str.split, _ps("-A", "-o", "pid=,ppid=").splitlines())}
-    found = {int(folder.name): _stat(int(folder.name)) for folder in Path("/proc").glob("[0-9]*")}
-    return {pid: int(fields[_PARENT]) for pid, fields in found.items() if fields}
+    import psutil
+
+    return {process.pid: process.info["ppid"] or 0 for process in psutil.process_iter(["ppid"])}
 
 
 def started_at(pid: int) -> int | None:
-    """Return a process's start time, in a unit that depends on the system, or None if the process has exited."""
+    """Return a process's start time, in a unit that depends on the system, or None if the process has exited.
+
+    `run.json` stores the value. psutil's `create_time` would not do, because on Linux it moves when the clock is set.
+    """
     fields = _stat(pid) if HAS_PROC else _ps("-p", str(pid), "-o", "stat=,lstart=").split(maxsplit=1)
     if not fields or fields[0].startswith("Z"):  # a zombie
         return None
@@ -58,10 +58,10 @@ def exit_text(code: int) -> str:
 
 def command_of(pid: int) -> str:
     """Return a process's command line, or "" if the process has exited."""
-    if not HAS_PROC:
-        return _ps("-ww", "-p", str(pid), "-o", "args=")
-    with contextlib.suppress(OSError):
-        return Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace").strip()
+    import psutil
+
+    with contextlib.suppress(psutil.Error):
+        return os.fsencode(" ".join(psutil.Process(pid).cmdline())).decode(errors="replace").strip()
     return ""
 
 
@@ -94,24 +94,11 @@ def with_descendants(pids: Iterable[int]) -> list[int]:
 
 def listeners(pids: Iterable[int]) -> Iterator[ListeningProcess]:
     """Yield the listening sockets of these processes, skipping exited processes and those of other users."""
-    addresses = dict(_listening_sockets())
+    import psutil
+
     for pid in pids:
-        with contextlib.suppress(OSError):
-            for file in Path(f"/proc/{pid}/fd").iterdir():
-                with contextlib.suppress(OSError):
-                    if address := addresses.get(os.readlink(file)):
-                        yield ListeningProcess(pid, *address)
-
-
-def _listening_sockets() -> Iterator[tuple[str, tuple[str, int]]]:
-    """Yield each listening socket's link target in /proc/PID/fd, with its host and port."""
-    for table in ("tcp", "tcp6"):
-        with contextlib.suppress(OSError):
-            for line in Path("/proc/net", table).read_text().splitlines()[1:]:
-                fields = line.split()  # 1 is the local address, 3 the state, and 9 the inode
-                if fields[3] == _LISTEN:
-                    digits, _, port = fields[1].partition(":")
-                    # the kernel prints words in native byte order
-                    words = struct.iter_unpack(">I", bytes.fromhex(digits))
-                    host = ipaddress.ip_address(b"".join(struct.pack("=I", *word) for word in words))
-                    yield f"socket:[{fields[9]}]", (str(getattr(host, "ipv4_mapped", None) or host), int(port, 16))
+        with contextlib.suppress(psutil.Error):
+            for connection in psutil.Process(pid).net_connections("tcp"):
+                if connection.status == psutil.CONN_LISTEN:
+                    host = ipaddress.ip_address(connection.laddr.ip)
+                    yield ListeningProcess(pid, str(getattr(host, "ipv4_mapped", None) or host), connection.laddr.port)

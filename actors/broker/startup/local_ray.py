@@ -226,7 +226,7 @@ class LocalRay:
         # A child may have inherited a socket of this process.
         addresses = {(one.host, one.port) for one in found} - {(one.host, one.port) for one in own}
         exposed = [f"{host} port {port}" for host, port in sorted(addresses) if not is_loopback(host)]
-        # Workers will listen on the node's address. Without /proc, this is the only check possible.
+        # Workers will listen on the node's address.
         exposed += [host for node in self._ray.nodes() if not is_loopback(host := node["NodeManagerAddress"])]
         if exposed:
             raise UnsuitableRay(

@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -21,7 +22,7 @@ process_table.HAS_PROC = False
 """
 LIKE_WINDOWS = """
 import asyncio, os, signal, sys
-sys.modules.update(dict.fromkeys(["fcntl", "resource", "termios", "tty", "pwd", "grp", "uvloop"]))
+sys.modules.update(dict.fromkeys(["fcntl", "resource", "termios", "tty", "pwd", "grp", "uvloop", "psutil"]))
 del signal.SIGHUP, signal.SIGKILL, signal.SIGWINCH, os.O_NOCTTY, os.O_DIRECTORY, os.geteuid, os.getuid
 asyncio.SelectorEventLoop.add_signal_handler = asyncio.AbstractEventLoop.add_signal_handler
 asyncio.SelectorEventLoop.remove_signal_handler = asyncio.AbstractEventLoop.remove_signal_handler
@@ -86,3 +87,9 @@ def test_processes_are_found_with_and_without_proc(monkeypatch, has_proc):
         os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
         assert process_table.started_at(child.pid) is None
     assert process_table.command_of(child.pid) == ""
+
+
+def test_the_start_time_is_the_kernels_as_stored_in_run_files():
+    assert process_table.started_at(os.getpid()) == int(
+        Path("/proc/self/stat").read_text().rpartition(") ")[2].split()[19]
+    )
