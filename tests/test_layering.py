@@ -134,7 +134,7 @@ ALLOWED = {
     ("cluster.index.kernels", "cluster.helpers.files"): "compiled code is kept on disk",
 }
 
-LIGHT = {"msgspec", "msgpack"}
+LIGHT = {"aiohappyeyeballs", "msgspec", "msgpack"}
 """The only third-party packages that the client library may import. Only the command line needs click."""
 
 LIGHT_PARTS = (

@@ -1,4 +1,4 @@
-"""The Python SDK, which needs only msgspec and the standard library.
+"""The Python SDK, which needs only msgspec, aiohappyeyeballs and the standard library.
 
 The public API:
 

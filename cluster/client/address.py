@@ -9,13 +9,11 @@ import os
 import re
 import socket
 import ssl
-from asyncio import FIRST_COMPLETED
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from itertools import zip_longest
-from typing import Any
 from weakref import WeakValueDictionary
+
+import aiohappyeyeballs
 
 from cluster.client.threads import in_thread
 from cluster.client.tls import Tls, refused
@@ -43,7 +41,6 @@ Connector = Callable[[ProtocolFactory], Awaitable[asyncio.Transport]]
 """A function that opens a transport for the factory's protocol. If it raises OSError, the client tries again."""
 Ways = tuple[list[Connector], Callable[[str], Connector]]
 """A connect function for each host of a URL, and a factory that makes one for an address the broker redirects to."""
-_AddressInfo = tuple[int, int, int, str, tuple[Any, ...]]
 
 
 class _OmittedUrl(str):
@@ -258,42 +255,5 @@ async def _reached(host: str, port: int) -> socket.socket:
     The attempts overlap as in RFC 8305, so an unresponsive address only delays the next one. asyncio's
     `happy_eyeballs_delay` does the same, but uvloop does not support it.
     """
-    untried = deque(_interleaved(await in_thread(lambda: socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))))
-    attempts: list[asyncio.Task[socket.socket]] = []
-    troubles = []
-    try:
-        while untried or attempts:
-            if untried:
-                attempts.append(asyncio.create_task(_connected(untried.popleft())))
-            await asyncio.wait(attempts, timeout=NEXT_ADDRESS_S if untried else None, return_when=FIRST_COMPLETED)
-            for attempt in [one for one in attempts if one.done()]:
-                attempts.remove(attempt)
-                try:
-                    return attempt.result()
-                except OSError as error:
-                    troubles.append(str(error))
-        raise OSError(", ".join(troubles))
-    finally:
-        for attempt in attempts:
-            if not attempt.cancel() and not attempt.cancelled() and attempt.exception() is None:
-                attempt.result().close()
-
-
-def _interleaved(addresses: Iterable[_AddressInfo]) -> list[_AddressInfo]:
-    """Reorder the addresses to alternate between IPv4 and IPv6, because a whole family may be unreachable."""
-    by_family: dict[int, list[_AddressInfo]] = {}
-    for address in addresses:
-        by_family.setdefault(address[0], []).append(address)
-    return [address for row in zip_longest(*by_family.values()) for address in row if address is not None]
-
-
-async def _connected(address: _AddressInfo) -> socket.socket:
-    family, kind, protocol, _, found = address
-    opened = socket.socket(family, kind, protocol)
-    try:
-        opened.setblocking(False)
-        await asyncio.get_running_loop().sock_connect(opened, found)
-    except BaseException:
-        opened.close()
-        raise
-    return opened
+    addresses = await in_thread(lambda: socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+    return await aiohappyeyeballs.start_connection(addresses, happy_eyeballs_delay=NEXT_ADDRESS_S)
