@@ -1,6 +1,8 @@
 """Reads the few fields that the broker needs from certificates and revocation lists that OpenSSL has accepted.
 
-The DER is parsed by hand, because importing `cryptography` costs 20 MB per process.
+The DER is parsed by hand, because `cryptography.x509` refuses files that OpenSSL accepts: an
+underscore in a PrintableString, a default that is written out, null parameters of ECDSA. `ssl` describes no revocation
+list, and of a chain only the peer's own certificate.
 """
 
 import base64
