@@ -145,7 +145,7 @@ def _quoting_hint(text: str, mark: yaml.Mark | None) -> str:
     return "if the value is text, quote it: '...'" if re.search(r"[-[,] *[*&!%@`].?$", before) else ""
 
 
-def decoded_yaml(text: bytes, source: str = "") -> str:
+def decoded_yaml(text: bytes, source: str) -> str:
     """Return a YAML file's text as it is parsed. Raises EncodingError."""
     return tidied(decode_text(text, source))
 

@@ -21,6 +21,7 @@ from cluster.config.loading import found_file
 from cluster.config.paths import file_keys
 from cluster.config.removed import removal_of
 from cluster.config.sinks import KAFKA_FILES
+from cluster.helpers.text_files import EncodingError
 from cluster.helpers.yaml_lines import MERGE, decoded_yaml
 from cluster.users.editing import LOADER
 
@@ -165,9 +166,11 @@ def _entries(node: Any) -> list[tuple[Any, Any]]:
 
 def _parsed(text: bytes, source: Path) -> tuple[str, Any]:
     try:
-        decoded = decoded_yaml(text)
+        decoded = decoded_yaml(text, str(source))
         return decoded, yaml.compose(decoded, Loader=LOADER)
-    except (yaml.YAMLError, UnicodeDecodeError) as error:
+    except EncodingError as error:
+        raise BackupError(str(error)) from error
+    except yaml.YAMLError as error:
         raise BackupError(f"{source}: not YAML: {error}") from error
 
 
