@@ -41,7 +41,8 @@ Its later days cannot be distinguished from those of an archive. Neither end is 
 """
 
 _DAY = r"\d{4}[-/.]\d\d?[-/.]\d\d?|\d{8}"
-_CLOCK = r"\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?|\d{6}(?:[.,]\d+)?|\d{4}|\d\d"
+# Python reads 24:00 as the end of the day, and Spark as no time.
+_CLOCK = r"(?!24)(?:\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?|\d{6}(?:[.,]\d+)?|\d{4}|\d\d)"
 _HOURS = r"[+-](?:0\d|1[0-7])"
 _ZONE = rf"{_HOURS}| ?(?:UTC|GMT|Z|Z\[UTC\]|(?:UTC|GMT)?{_HOURS}:?[0-5]\d(?: [A-Z]{{3,5}}|\[[\w/+-]{{1,40}}\])?)"
 TEXT_TIME: Final = rf"(?i)\s*((?:{_DAY})(?:[ T_/:-](?:{_CLOCK})(?:{_ZONE})?)?|[1-9]\d{{8,}}(?:\.\d+)?)\s*"
