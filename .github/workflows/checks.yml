@@ -24,7 +24,8 @@ jobs:
     timeout-minutes: ${{ inputs.command && 360 || 90 }}
     container:
       # `.ci/setup` installs Debian's packages as root. Ubuntu has Chromium only as a snap.
-      image: python:3.11-bookworm
+      # `.ci/toolchain` adds GCC, Node.js and Java from conda-forge, because Debian's are too old.
+      image: python:3.14-bookworm
       # The tests create network namespaces and wait for orphaned processes to be reaped. Ray needs shared memory.
       options: --privileged --init --shm-size 2g
     steps:

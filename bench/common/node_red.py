@@ -10,7 +10,7 @@ from pathlib import Path
 from bench.common.servers import LOOPBACK, serving, unused_port
 
 PREFIX = Path(sys.prefix, "node")
-NODE = shutil.which("node", path=PREFIX / "bin") or "node"
+NODE = shutil.which("node", path=Path(sys.prefix, "bin")) or "node"  # see .ci/toolchain
 
 
 def is_installed() -> bool:
