@@ -1,6 +1,7 @@
 """Builds configs/Containerfile with Buildah, without a container engine or an image registry. It needs root.
 
-A minimal Debian with Debian's Python takes the name of the base image. Commands run in a chroot, on the host's network.
+A minimal Debian with conda-forge's Python takes the name of the base image, whose tag gives both versions. Commands run
+in a chroot, on the host's network.
 """
 
 import re
@@ -35,11 +36,16 @@ class Image:
     def _build_base(self, name: str) -> None:
         container = self._call("from", "scratch")
         root = self._call("mount", container)
-        suite = name.rpartition("-")[2]
-        packages = "--include=python3,python3-pip,ca-certificates"
+        python, _, suite = name.rpartition(":")[2].split("-")
+        packages = "--include=ca-certificates"
         printed([find_program("debootstrap"), "--variant=minbase", packages, suite, root], timeout_s=STEP_S)
+        # The files go into the image, but must have the paths at which its processes see them.
+        place = [f"--prefix={root}/usr/local", "--relocate-prefix=/usr/local", "--always-copy"]
+        wanted = ["--override-channels", "--channel=conda-forge", f"python={python}", "pip"]
+        shutil.rmtree(f"{root}/usr/local")  # Debian's empty folders, which micromamba would refuse
+        printed([find_program("micromamba"), "create", "--quiet", "--yes", *place, *wanted], timeout_s=STEP_S)
         shutil.copy(CERTIFICATES, root + CERTIFICATES)  # so that pip and uv trust the servers that the host trusts
-        environment = ("PATH=/usr/local/bin:/usr/sbin:/usr/bin", "LANG=C.UTF-8", "PIP_BREAK_SYSTEM_PACKAGES=1")
+        environment = ("PATH=/usr/local/bin:/usr/sbin:/usr/bin", "LANG=C.UTF-8", f"PIP_CERT={CERTIFICATES}")
         self._call("config", *(f"--env={one}" for one in (*environment, f"SSL_CERT_FILE={CERTIFICATES}")), container)
         self._call("commit", "--rm", container, name)
 
