@@ -10,7 +10,7 @@ RabbitMQ's quorum queues and Artemis's journal sync a message to disk before its
 stores nothing. The peers do less: they select by topic, run no condition, and keep no delivered message. Only Mosquitto
 checks passwords and an ACL.
 
-`.ci/conda rabbitmq rabbitmq-server:rabbitmq-server` installs RabbitMQ. Artemis needs Java 17 and Maven, which fetches
+`.ci/conda rabbitmq rabbitmq-server:rabbitmq-server` installs RabbitMQ. Artemis needs Java 25 and Maven, which fetches
 it into `~/.cache/kittiwake`. `TMPDIR` must be on a real disk.
 """
 

@@ -10,10 +10,15 @@ from bench.common.brokers import RunningBroker
 from bench.common.servers import LOOPBACK, RABBITMQ, find_program, serving, unused_port
 from cluster.config import TlsFiles
 
-VERSION = "2.40.0"
+VERSION = "2.56.0"
 HOME = RABBITMQ.with_name(f"apache-artemis-{VERSION}")
 _UNPACK = (
-    *("--batch-mode", "--quiet", "--strict-checksums", "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:unpack"),
+    *(
+        "--batch-mode",
+        "--quiet",
+        "--strict-checksums",
+        "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:unpack",
+    ),
     f"-Dartifact=org.apache.activemq:apache-artemis:{VERSION}:tar.gz:bin",
 )
 _BROKER = """\

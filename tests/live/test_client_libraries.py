@@ -52,7 +52,7 @@ def commands(tmp_path_factory):
     needs_programs("mosquitto_sub", "javac", "uv")  # the first comes with libmosquitto
     sparkplug = environment(tmp_path_factory.mktemp("sparkplug"), sys.executable, "pysparkplug==0.6.1")
     classes, paho = tmp_path_factory.mktemp("classes"), os.pathsep.join(jars(PAHO_JAVA))
-    subprocess.run(["javac", "-cp", paho, "-d", classes, PROGRAMS / "PahoClient.java"], check=True)
+    subprocess.run(["javac", "--release", "25", "-cp", paho, "-d", classes, PROGRAMS / "PahoClient.java"], check=True)
     java = "java", "-XX:TieredStopAtLevel=1", "-Xmx64m", "-cp", f"{classes}{os.pathsep}{paho}", "PahoClient"
     return {
         "libmosquitto": [sys.executable, PROGRAMS / "libmosquitto_clients.py"],

@@ -12,7 +12,7 @@ from tests.support.maven import jars
 from tests.support.outside import needs_programs
 from tests.support.waiting import WAIT_LIMIT_S
 
-ARTIFACTS = "org.apache.kafka:kafka_2.13:4.1.0", "org.slf4j:slf4j-simple:1.7.36"
+ARTIFACTS = "org.apache.kafka:kafka_2.13:4.4.0", "org.slf4j:slf4j-simple:1.7.36"
 USER, PASSWORD = "sink", "only-for-this-test"
 PARTITIONS = 2
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.support.outside import needs_programs
 
-_GOAL = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
+_GOAL = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
 _NAME = "<groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>"
 
 
