@@ -11,6 +11,7 @@ Requires the `spark` extra.
 
     session       starts a Spark session
     java          finds a suitable Java runtime
+    versions      refuses a Spark or a Java that is too old
     source        the `kittiwake` data source, for batch and streaming queries
     writer        the data source's batch and stream writers
     publishing    publishes rows to the broker without duplicates

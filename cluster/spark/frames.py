@@ -4,7 +4,7 @@
     follow(spark, "out/", columns=["slot", "numbers"])
 
 Both use the `kittiwake` data source; pass `columns` for speed, because Spark does not prune the columns of Python
-sources. `read` can also use Spark's own Parquet reader, which works from Spark 3.5 and needs nothing on the executors.
+sources. `read` can also use Spark's own Parquet reader, which needs nothing on the executors.
 """
 
 import atexit
@@ -28,8 +28,9 @@ from cluster.spark.filters import filter_column
 from cluster.spark.opening import check_lost, in_period, open_sealed
 from cluster.spark.options import Options, read_options
 from cluster.spark.segments import read_segments
-from cluster.spark.session import has_source, register
+from cluster.spark.session import register
 from cluster.spark.storage import SparkStorage, UnreachableError
+from cluster.spark.versions import check_versions
 from cluster.wire.content import BINARY, CONTENT, PROPERTIES
 from cluster.wire.results import PER_SEPARATOR
 
@@ -65,9 +66,10 @@ def read(
             a query fails once compaction has deleted one of the DataFrame's files.
 
     Raises:
-        SparkError: An option is invalid, or rows were lost to corruption.
+        SparkError: Spark or Java is too old, an option is invalid, or rows were lost to corruption.
         OutputError: There is no log, or a manifest is corrupt.
     """
+    check_versions(spark)
     try:
         period = {name: moment_text(one, name) for name, one in (("since", since), ("until", until)) if one is not None}
     except FilterError as error:
@@ -93,11 +95,11 @@ def read(
 
 
 def _runs_source(spark: SparkSession) -> bool:
-    """Return whether Spark is new enough for the data source, and its executors can import this package."""
+    """Return whether the executors can import this package, which the data source needs."""
     if spark not in _tried:
         try:
             is_imported = F.udf(_is_imported, BooleanType(), useArrow=False)
-            _tried[spark] = has_source(spark) and bool(spark.range(1, numPartitions=1).select(is_imported()).collect())
+            _tried[spark] = bool(spark.range(1, numPartitions=1).select(is_imported()).collect())
         except Exception:  # Py4J's errors and Spark's have no common base class
             _log.warning("Spark cannot run the `kittiwake` data source, so `read` acts as with native=True")
             _tried[spark] = False

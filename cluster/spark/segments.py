@@ -18,7 +18,6 @@ from cluster.output.manifest import Segment
 from cluster.output.reader import Log
 from cluster.spark.attributes import any_of
 from cluster.spark.columns import spark_schema
-from cluster.spark.session import is_connect
 from cluster.spark.storage import SparkStorage
 
 ATTEMPTS = 5
@@ -59,10 +58,6 @@ def read_ranges(storage: SparkStorage, log: Log, ranges: Mapping[int, tuple[int,
 @contextmanager
 def copied(rows: DataFrame) -> Iterator[None]:
     """Keep a copy of the rows on the executors' disks, from which the queries in this block read them."""
-    # Before 4.0, a Connect server looks for the files again in each request, even in that which would free the copy.
-    if is_connect(rows.sparkSession) and rows.sparkSession.version.startswith("3."):
-        yield
-        return
     rows.persist(StorageLevel.DISK_ONLY)
     try:
         rows.count()
@@ -78,7 +73,7 @@ def replanning[Result](log: Log, action: Callable[[], Result]) -> Result:
     """Call `action`, which reads the log, and call it again if it fails after a segment has left the manifest.
 
     Compaction and retention delete files under running queries. The manifest shows whether that can be the cause,
-    whereas the exception differs between Spark versions and file systems. The action must be safe to repeat.
+    whereas the exception differs between file systems. The action must be safe to repeat.
     """
     for _ in range(ATTEMPTS - 1):
         listed = {one.path for one in log.segments()}

@@ -29,12 +29,11 @@ from cluster.errors import SparkError
 from cluster.helpers.installation import IMPORT_ROOT
 from cluster.helpers.loopback import is_loopback
 from cluster.helpers.resources import usable_memory, whole_cores
-from cluster.spark.java import Java, find_java, java_home, release_of
+from cluster.spark.java import find_java, java_home
+from cluster.spark.versions import check_pyspark, check_versions, refusing_other_masters
 
 LOOPBACK = "127.0.0.1"
 JAVA_OPTIONS = "spark.driver.extraJavaOptions"
-SOURCE_SINCE = (4, 2)
-"""The first Spark release whose Python data sources can limit a micro-batch."""
 QUERY_SETTINGS = {"spark.sql.session.timeZone": "UTC", "spark.sql.parquet.outputTimestampType": "TIMESTAMP_MICROS"}
 
 TASK_HEAP_BYTES = 128 * 2**20  # the heap that each parallel task needs
@@ -51,7 +50,7 @@ _registered: WeakSet[SparkSession] = WeakSet()
 
 
 def session(app: str, *, master: str | None = None, java: str | None = None, **conf: object) -> SparkSession:
-    """Return a Spark session, with the `kittiwake` data source registered if Spark supports it. The caller stops it.
+    """Return a Spark session, with the `kittiwake` data source registered. The caller stops it.
 
     If this process already has a session, it is returned with the modifiable settings of `conf` applied.
 
@@ -62,8 +61,9 @@ def session(app: str, *, master: str | None = None, java: str | None = None, **c
         conf: Spark settings that override the defaults, as in `session("x", **{"spark.driver.memory": "4g"})`.
 
     Raises:
-        SparkError: No usable Java runtime was found, or Spark Connect's client is not installed.
+        SparkError: Spark is too old, no usable Java runtime was found, or Spark Connect's client is not installed.
     """
+    check_pyspark()
     settings = {name: _text(value) for name, value in conf.items()}
     spark = SparkSession.getActiveSession()
     if spark is None:
@@ -76,7 +76,7 @@ def session(app: str, *, master: str | None = None, java: str | None = None, **c
     for name, value in settings.items():
         if spark.conf.isModifiable(name):
             spark.conf.set(name, value)
-    return register(spark) if has_source(spark) else spark
+    return register(spark)
 
 
 def register(spark: SparkSession) -> SparkSession:
@@ -85,13 +85,9 @@ def register(spark: SparkSession) -> SparkSession:
     The session's Python workers must have Kittiwake installed.
 
     Raises:
-        SparkError: Spark is too old for the data source.
+        SparkError: Spark or Java is too old.
     """
-    if not has_source(spark):
-        raise SparkError(
-            f"streams and the `kittiwake` data source need Spark 4.2 or later, and this is Spark {spark.version} with "
-            f"pyspark {pyspark.__version__}; `kittiwake.spark.read` and `kittiwake pipeline` work from Spark 3.5"
-        )
+    check_versions(spark)
     if spark not in _registered:  # Spark warns about every repetition
         from cluster.spark.source import MatchedOutput
 
@@ -99,11 +95,6 @@ def register(spark: SparkSession) -> SparkSession:
             spark.dataSource.register(MatchedOutput)
         _registered.add(spark)
     return spark
-
-
-def has_source(spark: SparkSession) -> bool:
-    """Return whether both pyspark and the server are new enough for the `kittiwake` data source."""
-    return min(release_of(pyspark.__version__), release_of(spark.version)) >= SOURCE_SINCE
 
 
 def is_local(spark: SparkSession) -> bool:
@@ -140,13 +131,15 @@ def _start(app: str, master: str | None, java: str | None, given: dict[str, str]
             runtime = find_java(java)
             master = master or _configured_master() or "local"
             settings = _defaults(master) | given
-            settings[JAVA_OPTIONS] = " ".join([*_java_options(runtime), given.get(JAVA_OPTIONS, "")]).strip()
+            settings[JAVA_OPTIONS] = " ".join([*_java_options(), given.get(JAVA_OPTIONS, "")]).strip()
             home = starting.enter_context(java_home(runtime))
             starting.enter_context(_variables(_launch_environment(home, master)))
         if master is not None:  # for Spark, `local` means a single core
             settings["spark.master"] = (
                 _local_master(settings.get("spark.driver.memory", heap)) if master == "local" else master
             )
+        if master is None or master.startswith("spark://"):
+            starting.enter_context(refusing_other_masters(master))
         builder = SparkSession.builder.appName(app)
         for name, value in settings.items():
             builder = builder.config(name, value)
@@ -193,14 +186,11 @@ def _defaults(master: str) -> dict[str, str]:
     return settings
 
 
-def _java_options(java: Java) -> list[str]:
+def _java_options() -> list[str]:
     options = [f"-Dlog4j2.configurationFile={Path(__file__).with_name('log4j2.properties').as_uri()}"]
     options.append("-Duser.language=en")  # in a Turkish locale, Spark's `lower` would differ from the broker's
     # The JVM ignores TMPDIR, and cannot load the libraries that it unpacks if /tmp is mounted noexec.
     options.append(f'-Djava.io.tmpdir="{tempfile.gettempdir()}"')
-    if java.major >= 24:
-        # Suppress the warnings of newer Java versions about Netty's and Arrow's native memory access.
-        options += ["--sun-misc-unsafe-memory-access=allow", "--enable-native-access=ALL-UNNAMED"]
     return options
 
 

@@ -8,7 +8,7 @@ micro-batch is a range of offsets per slot, whose rows compaction never changes.
 same batch, and an idempotent sink (Spark's file sink, Delta Lake) gets each row exactly once.
 
 Rows lost to retention or corruption fail the query, unless failOnDataLoss is false. See `options.py` for all options.
-Requires Spark 4.2 or later, and this package on the executors. `writer.py` is the way back to the broker.
+Requires this package on the executors. `writer.py` is the way back to the broker.
 """
 
 from collections.abc import Iterator, Sequence

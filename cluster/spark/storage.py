@@ -25,6 +25,7 @@ from cluster.output.disk import Disk, LocalDisk
 from cluster.output.remote_disk import RemoteDisk
 from cluster.output.s3 import S3Disk
 from cluster.spark.session import is_connect, is_local
+from cluster.spark.versions import is_in_query_function
 
 PART_NAME = r"part-\d+-[0-9a-f-]{36}[-.]c\d+(\.(zstd|snappy|gz|lz4\w*))?\.parquet"
 """The pattern of the names that Spark and the deltalake package give to data files."""
@@ -36,7 +37,7 @@ _READING = {
     "datetimeRebaseMode": "CORRECTED",
     "parquet.page.verify-checksum.enabled": "true",
 }
-_MISSING_CLASS = re.compile(r"(ClassNotFoundException|NoClassDefFoundError)\b.*(S3AFileSystem|amazonaws|awssdk)")
+_MISSING_CLASS = re.compile(r"(ClassNotFoundException|NoClassDefFoundError)\b.*(S3AFileSystem|awssdk)")
 
 
 class UnreachableError(SparkError):
@@ -187,7 +188,7 @@ def _lacks_files(rows: DataFrame, wanted: int) -> bool:
     try:
         return len(rows.inputFiles()) < wanted
     except PySparkException as error:
-        if "ATTEMPT_ANALYSIS_IN_PIPELINE_QUERY_FUNCTION" in str(error):  # Declarative Pipelines list the files later
+        if is_in_query_function(error):  # Declarative Pipelines list the files later
             return False
         raise
 

@@ -11,6 +11,7 @@ from pyspark.sql.types import StructType
 from cluster.errors import SparkError
 from cluster.output.disk import open_disk
 from cluster.spark.storage import SparkStorage, delta_location
+from cluster.spark.versions import check_versions
 
 
 def read_table(spark: SparkSession, path: str | Path, *, version: int | None = None) -> DataFrame:
@@ -25,6 +26,7 @@ def read_table(spark: SparkSession, path: str | Path, *, version: int | None = N
 
     from cluster.spark.pipeline.features import unreadable_features
 
+    check_versions(spark)
     storage = SparkStorage(spark, open_disk(path))
     uri, options = delta_location(storage.disk, "")
     try:

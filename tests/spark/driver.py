@@ -1,6 +1,6 @@
 """Reads a log and runs the pipeline on whichever Spark the environment gives: python -m tests.spark.driver LOG LAKE
 
-It prints what it has found as JSON. The module imports no test library, because it also runs in other environments.
+It prints what it has found as JSON.
 """
 
 import json
@@ -10,9 +10,8 @@ from typing import Any
 from pyspark.sql import SparkSession
 
 from cluster.config.pipeline import PipelineSettings, TableSettings
-from cluster.errors import SparkError
 from cluster.output.reader import open_log
-from cluster.spark import follow, read, read_table, session
+from cluster.spark import read, read_table, session
 
 FILTER = (
     "(no2 > 40 or counter in (9007199254740993, 0.0)) and station like '%e%_o' and near(lat, lon, 40.4, -3.7, 9000)"
@@ -33,11 +32,6 @@ def main(log: str, lake: str) -> dict[str, Any]:
     spark = session("driver")
     found: dict[str, Any] = {"version": spark.version, "master": spark.conf.get("spark.master")}
     found["sequences"] = sorted(row.sequence for row in read(spark, log, filter=FILTER).collect())
-    if spark.version.startswith("3."):
-        try:
-            follow(spark, log)
-        except SparkError as error:
-            found["stream"] = str(error)
     load(spark, log, lake)
     found["rows"] = read_table(spark, f"{lake}/air").count()
     spark.stop()

@@ -1,8 +1,7 @@
-"""Batch reads and the pipeline on a standalone cluster, through Spark Connect, on Spark 3.5, and on S3."""
+"""Batch reads and the pipeline on a standalone cluster, through Spark Connect, and on S3."""
 
 import json
 import subprocess
-import sys
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,7 +19,7 @@ from cluster.output.disk import open_disk
 from cluster.spark import read, read_table
 from cluster.spark.storage import delta_location, hadoop_settings
 from tests.spark import driver
-from tests.spark.clusters import ROOT, Installation, python_with_spark
+from tests.spark.clusters import ROOT, Installation, home_of_spark
 from tests.support.output.rows import DAY_US, NOON_US, readings
 from tests.support.output.s3 import config_file, no_ambient_credentials  # noqa: F401
 from tests.support.output.written_rows import write_rows
@@ -72,7 +71,7 @@ def check_driver(spark: Installation, command: list, master: str, folder: Path, 
 
 @pytest.fixture(scope="module")
 def newest(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Installation, str]]:
-    spark = Installation(sys.executable, tmp_path_factory.mktemp("spark"))
+    spark = Installation(tmp_path_factory.mktemp("spark"))
     with spark.standalone() as master:
         yield spark, master
 
@@ -101,15 +100,14 @@ def test_spark_connect(newest: tuple[Installation, str], tmp_path: Path) -> None
     assert sum(one["readings"] for one in found if one["quantity"] == "no2") == len(ROWS)
 
 
-def test_spark_3_5(tmp_path: Path) -> None:
-    spark = Installation(python_with_spark("3.5"), tmp_path)
-    with spark.standalone() as master:
-        submit = " ".join(f"'{one}'" for one in spark.submit(master, "pyspark-shell")[1:]).replace(
-            "'--master'", "--master"
-        )
-        found = check_driver(spark, [spark.python, "-m", driver.__name__], master, tmp_path, PYSPARK_SUBMIT_ARGS=submit)
-    assert found["version"].startswith("3.5.")
-    assert "need Spark 4.2 or later" in found["stream"]
+def test_an_older_master_and_an_older_connect_server_are_refused(tmp_path: Path) -> None:
+    ours, older = Installation(tmp_path / "ours"), Installation(tmp_path / "older", home_of_spark("4.2"))
+    analyse = [ours.python, "-m", "actors.cli", "analyse", "series", "--input", write_log(tmp_path / "log"), "--to=o"]
+    with older.standalone() as master, pytest.raises(AssertionError, match=f"Error: the master {master} runs another"):
+        run(ours, analyse, PYSPARK_SUBMIT_ARGS=f"--master {master} pyspark-shell")
+    refusal = r"Error: the session's Spark is version 4\.2\.\d+; upgrade it to 4\.3"
+    with older.connect_server("local") as url, pytest.raises(AssertionError, match=refusal):
+        run(ours, analyse, SPARK_REMOTE=url)
 
 
 def test_local_spark_from_and_to_s3(spark: SparkSession, s3, tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -13,7 +14,7 @@ from bench.common.brokers import inside
 from cluster.config.pipeline import TableSettings
 from cluster.errors import SparkError
 from cluster.spark import read_table
-from tests.spark.clusters import ROOT, python_with_spark
+from tests.spark.clusters import ROOT
 from tests.spark.query import QUICK
 from tests.spark.support import Lake
 from tests.support.maven import jars
@@ -21,7 +22,7 @@ from tests.support.output.pipeline_oracle import delta_table, rows_of
 
 pytestmark = pytest.mark.slow
 
-SPARK, CONNECTOR = "4.2", "io.delta:delta-spark_4.2_2.13:4.4.1"
+CONNECTOR = "io.delta:delta-spark_4.3_2.13:4.5.0"
 AIR = TableSettings(expect={"positive": "x >= 0"}, every=("15m", "1d"), derive={"twice": "2 * x"})
 
 
@@ -29,7 +30,7 @@ AIR = TableSettings(expect={"positive": "x >= 0"}, every=("15m", "1d"), derive={
 def sql(tmp_path_factory):
     """A function that runs a statement, in which `{}` stands for a table."""
     settings = json.dumps(QUICK | {"spark.jars": ",".join(jars(CONNECTOR))})
-    command = [python_with_spark(SPARK), "-m", "tests.spark.delta_shell", settings]
+    command = [sys.executable, "-m", "tests.spark.delta_shell", settings]
     place = inside(ROOT) | {"cwd": tmp_path_factory.mktemp("delta")}
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, **place) as shell:
 

@@ -15,8 +15,6 @@ pytestmark = pytest.mark.slow
 TESTS = {
     "tables": [
         "--slow",
-        "-Wignore::DeprecationWarning",  # Spark 3.5 imports distutils
-        "-Wignore::ResourceWarning",  # and leaves the socket of `collect` to the garbage collector
         "tests/spark/test_reading_tables.py",
         "tests/spark/test_fleet_week.py::test_the_aggregates_equal_those_of_the_ledger[0]",
         "tests/spark/test_clusters.py::test_local_spark_from_and_to_s3",

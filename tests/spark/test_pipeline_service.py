@@ -259,7 +259,7 @@ def test_every_table_equals_a_batch_run_after_kills(tmp_path, kills):
     with contextlib.ExitStack() as stack:
         server = stack.enter_context(PostgresServer())
         spark_url = os.environ.get("KITTIWAKE_PIPELINE_SPARK") or stack.enter_context(
-            Installation(sys.executable, tmp_path).connect_server("local[2]")
+            Installation(tmp_path).connect_server("local[2]")
         )
         stack.callback(lambda: print((tmp_path / "stderr").read_text()[-4000:]))
         asyncio.run(kill_everything(tmp_path, server, spark_url, kills))

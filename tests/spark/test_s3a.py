@@ -40,7 +40,7 @@ def rotated_keys(s3, credentials):
 
 def test_a_cluster_loads_the_tables_also_after_the_keys_are_rotated(tmp_path):
     needs_programs("weed")
-    spark = Installation(sys.executable, tmp_path)
+    spark = Installation(tmp_path)
     (hadoop,) = spark.home.glob("jars/hadoop-client-api-*.jar")
     libraries = os.pathsep.join(jars(f"org.apache.hadoop:hadoop-aws:{hadoop.stem.rpartition('-')[2]}"))
     options = [f"--conf=spark.{one}.extraClassPath={libraries}" for one in ("driver", "executor")]

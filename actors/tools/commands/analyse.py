@@ -434,9 +434,9 @@ def _handlers_kept() -> Iterator[None]:
     That handler calls the JVM even while another call is in progress, and raises KeyboardInterrupt. No setting disables
     it, and restoring our handler afterwards would leave it active for several seconds.
     """
-    from pyspark import SparkContext
+    from pyspark.core import context
 
-    module = vars(sys.modules[SparkContext.__module__])  # Spark 4 has moved it
+    module = vars(context)
     before = module["signal"]
     module["signal"] = SimpleNamespace(SIGINT=signal.SIGINT, signal=lambda number, handler: None)
     try:

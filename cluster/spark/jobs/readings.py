@@ -109,7 +109,7 @@ def _micros(value: Column) -> Column:
     size = F.abs(value)
     # The ranges are for seconds, milliseconds and microseconds. Anything larger is nanoseconds.
     scaled = F.when(size < 1e11, value * 1_000_000).when(size < 1e14, value * 1_000).when(size < 1e17, value)
-    # The upper bound keeps the cast from overflowing. Spark 3.5 has no `Column.try_cast`.
+    # The upper bound keeps the cast from overflowing.
     return F.when((size >= COUNTER_MAX) & (size < 1e21), F.round(scaled.otherwise(value / 1_000)).cast("bigint"))
 
 

@@ -9,7 +9,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import ModuleType
-from typing import Any
 
 import msgspec
 from py4j.protocol import Py4JError
@@ -198,8 +197,7 @@ def _applier(stream: Stream, folder: Path) -> Callable[[DataFrame, int], None]:
 
 
 def _update_progress(query: StreamingQuery, progress: Progress) -> None:
-    for one in query.recentProgress:
-        seen: dict[str, Any] = one if isinstance(one, dict) else json.loads(one.json)
+    for seen in query.recentProgress:
         if seen["batchId"] <= progress.batch or not seen["numInputRows"]:
             continue
         progress.batch = seen["batchId"]
