@@ -179,13 +179,15 @@ async def test_a_bearer_token_publishes_and_subscribes(tmp_path):
 @conversation
 async def test_an_event_source_reads_the_stream(tmp_path):
     program = """
-        const source = new (require(process.argv[1]).EventSource)(process.argv[2]);
+        const source = new (require("eventsource").EventSource)(process.argv[1]);
         source.onmessage = (event) => { console.log(JSON.parse(event.data).attributes.note); source.close(); };
     """
     async with api_of(tmp_path) as api:
         await api.post("publish?valid_for=1h", {"note": "año"})
-        command = [NODE, "-e", program, EVENT_SOURCE, f"{api.url}/v1/events?initial=valid"]
-        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, timeout=60, check=True)
+        command = [NODE, "-e", program, f"{api.url}/v1/events?initial=valid"]
+        done = await asyncio.to_thread(
+            subprocess.run, command, cwd=EVENT_SOURCE.parents[1], capture_output=True, timeout=60, check=True
+        )
     assert done.stdout.decode() == "año\n"
 
 
