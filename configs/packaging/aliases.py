@@ -1,38 +1,35 @@
-"""Makes `cluster.client` and `kittiwake.cluster.client` the same module, and likewise all of Kittiwake's modules.
+"""Makes `kittiwake.cluster.client` the same module as `cluster.client`, and likewise all of Kittiwake's modules.
 
-Programs of earlier releases import the short names. Pickles contain either kind, and travel between wheels and
-checkouts. An alias gives way to any other module of its name, such as the user's own `cluster.py`.
-
-A `.pth` or `.start` file imports this module at each start of Python, so it imports nothing until an alias is used.
-Where Python reads no such file, `import kittiwake` installs the aliases.
+An editable installation runs the repository's files in place, under their short names. `hook.py` copies this file into
+its package `kittiwake`, whose import installs the aliases, so that a program has the same imports as with a wheel.
 """
 
-import os
 import sys
 
-TYPE_CHECKING = False
+TYPE_CHECKING = False  # an import at this point could load a file of the working directory, as in `kittiwake` itself
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from importlib.machinery import ModuleSpec
-    from types import CodeType, ModuleType
+    from types import ModuleType
+
+PREFIX = "kittiwake."
 
 
-def install(packages: dict[str, str]) -> None:
-    """Provide each key as an alias of the package that its value names."""
-    if not any(isinstance(finder, _Aliases) for finder in sys.meta_path):  # Python may read a `.pth` file twice
-        # In a later position, Python's own finder would load a second copy of a submodule through its parent's path.
-        sys.meta_path.insert(0, _Aliases(packages))
+def install(packages: list[str]) -> None:
+    """Provide each of these top-level packages inside `kittiwake` too."""
+    # In a later position, Python's own finder would load a second copy of a submodule through its parent's path.
+    sys.meta_path.insert(0, _Aliases(packages))
 
 
 class _Aliases:
     """The finder and the loader of the aliases."""
 
-    def __init__(self, packages: dict[str, str]) -> None:
+    def __init__(self, packages: list[str]) -> None:
         self._packages = packages
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
-        real = self._real_name(name)
-        if real is None or (name in self._packages and self._is_taken(name, path)):
+        real = name.removeprefix(PREFIX)
+        if real == name or real.partition(".")[0] not in self._packages:
             return None
         from importlib.util import find_spec, spec_from_loader
 
@@ -41,35 +38,14 @@ class _Aliases:
         is_package = found.submodule_search_locations is not None
         return spec_from_loader(name, self, origin=found.origin, is_package=is_package)  # type: ignore[arg-type]
 
-    def _real_name(self, name: str) -> str | None:
-        for alias, real in self._packages.items():
-            if name == alias or (name.startswith(f"{alias}.") and sys.modules.get(alias) is sys.modules.get(real, 0)):
-                return real + name.removeprefix(alias)
-        return None
-
-    def _is_taken(self, name: str, path: Sequence[str] | None) -> bool:
-        """Return whether another module has this name. A folder without Python files does not count."""
-        for finder in sys.meta_path:
-            if finder is not self and hasattr(finder, "find_spec") and (spec := finder.find_spec(name, path)):
-                listings = (files for one in spec.submodule_search_locations or () for _, _, files in os.walk(one))
-                return spec.loader is not None or any(file.endswith(".py") for files in listings for file in files)
-        return False
-
     def create_module(self, spec: ModuleSpec) -> None:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        alias, real = module.__name__, str(self._real_name(module.__name__))
+        real = module.__name__.removeprefix(PREFIX)
         __import__(real)
         # The loaded submodules too. Importing their aliases later would assign them to their package again, and replace
         # a function of the same name, such as `session` in `cluster.spark`.
         for name, loaded in sys.modules.copy().items():
             if name == real or name.startswith(f"{real}."):
-                sys.modules[alias + name.removeprefix(real)] = loaded
-
-    def get_code(self, name: str) -> CodeType | None:
-        """Return the code that `python -m` runs."""
-        from importlib.machinery import SourceFileLoader
-
-        spec = self.find_spec(name)
-        return None if spec is None else SourceFileLoader(name, str(spec.origin)).get_code(name)
+                sys.modules[PREFIX + name] = loaded

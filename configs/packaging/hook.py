@@ -1,10 +1,11 @@
 """Hatch's build hook: moves the repository's top-level packages into `kittiwake`, and prefixes their imports.
 
 Line numbers do not change. An editable installation keeps the repository's names, because it runs the files in place.
-Both kinds get `aliases.py`, which provides the names of the other kind.
+It gets `aliases.py`, which provides the wheel's names.
 """
 
 import re
+import shutil
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -13,35 +14,21 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 SDK = "cluster/sdk"
 """The folder whose files are installed directly in `kittiwake`."""
-ALIASES = "_kittiwake_aliases"
-WITHOUT_PTH = f"""
-
-try:  # Python reads no `.pth` file in the folder of `pip install --target`
-    __import__("{ALIASES}").install({{}})
-except ImportError:  # only this package has been copied
-    pass
-"""
-"""The code that a wheel's `kittiwake/__init__.py` ends with."""
 
 
 class RelocationHook(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         root, packages = Path(self.root), self.config["packages"]
         self._staging = tempfile.TemporaryDirectory()
-        staged = Path(self._staging.name)
+        staged = Path(self._staging.name, "kittiwake")
         if version == "editable":
-            build_data["force_include"][SDK] = "kittiwake"
-            aliases = {f"kittiwake.{name}": name for name in packages}
+            shutil.copytree(root / SDK, staged, ignore=shutil.ignore_patterns("__pycache__"))
+            shutil.copy(root / "configs/packaging/aliases.py", staged / "_aliases.py")
+            with (staged / "__init__.py").open("a", newline="\n") as file:
+                file.write(f"\n\nfrom . import _aliases\n\n_aliases.install({packages})\n")
         else:
-            self._relocate(root, packages, staged / "kittiwake")
-            aliases = {name: f"kittiwake.{name}" for name in packages}
-            with (staged / "kittiwake/__init__.py").open("a", newline="\n") as file:
-                file.write(WITHOUT_PTH.format(aliases))
-        start = f"\n\ndef start() -> None:\n    install({aliases})\n".encode()
-        (staged / f"{ALIASES}.py").write_bytes((root / "configs/packaging/aliases.py").read_bytes() + start)
-        (staged / f"{ALIASES}.pth").write_bytes(f"import {ALIASES}; {ALIASES}.start()\n".encode())
-        (staged / f"{ALIASES}.start").write_bytes(f"{ALIASES}:start\n".encode())  # replaces it in Python 3.15 (PEP 829)
-        build_data["force_include"] |= {str(path): path.name for path in staged.iterdir()}
+            self._relocate(root, packages, staged)
+        build_data["force_include"][str(staged)] = staged.name
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         self._staging.cleanup()

@@ -3,22 +3,18 @@
 import contextlib
 import json
 import os
-import pickle
-import shutil
 import signal
 import subprocess
 import sys
 import threading
 import zipfile
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from pathlib import Path
 
 import pytest
 
 from bench.common.process import free_ports
-from cluster.language import FilterLimits
 from tests.live.host_files import add_namesakes, importers
-from tests.support.installed import Account, install, public_folder, site_packages
+from tests.support.installed import Account, install, public_folder
 from tests.support.manual import ROOT
 from tests.support.outside import needs_programs
 from tests.support.processes import PATIENT, printed
@@ -91,70 +87,36 @@ def broker(account, **settings):
 def test_the_wheel_has_one_package_with_the_lines_of_the_source(wheel):
     with zipfile.ZipFile(wheel) as archive:
         names = {name.partition("/")[0] for name in archive.namelist() if ".dist-info/" not in name}
-        assert names == {"kittiwake", "_kittiwake_aliases.py", "_kittiwake_aliases.pth", "_kittiwake_aliases.start"}
+        assert names == {"kittiwake"}
         assert [name for name in archive.namelist() if "__pycache__" in name] == []
         installed = archive.read("kittiwake/actors/launch.py").decode()
     assert installed.replace("from kittiwake.", "from ") == (ROOT / "actors/launch.py").read_text() != installed
 
 
-FORMER_NAMES = """
-import os, pickle, sys
-assert os.geteuid() != 0 and "kittiwake" not in sys.modules
+WHEEL_NAMES = """
+import sys
 import kittiwake.actors.cli
 assert "kittiwake.cluster.client" not in sys.modules
 
-import autoscaler.policy, cluster.client
-from cluster.spark.session import session as function
-from cluster.spark import frames, session
-assert cluster.client is kittiwake.cluster.client and cluster.client.connect is kittiwake.connect
-assert autoscaler.policy.__name__ == autoscaler.policy.__spec__.name == "kittiwake.autoscaler.policy"
-assert session is function
+from kittiwake.actors.launch import launch
+from kittiwake.cluster.spark.session import session as function
+from kittiwake.cluster.spark import frames, session
+from kittiwake.cluster.client import connect
+assert connect is kittiwake.connect and session is function
 assert frames._log.name == "cluster.spark.frames"
-try:
-    import cluster.missing
-except ModuleNotFoundError as error:
-    assert error.name == "cluster.missing"
-else:
-    raise AssertionError
-limits = pickle.loads(bytes.fromhex(sys.argv[1]))
-assert type(limits) is kittiwake.FilterLimits
-print(pickle.dumps(limits).hex())
+print(launch.__module__)
 """
 
 
-def test_the_former_names_are_the_same_modules_and_pickles_travel_between_wheel_and_checkout(account):
-    account.write("cluster/sessions.db", "a data directory is no package")
-    returned = bytes.fromhex(account.printed(["python", "-c", FORMER_NAMES, pickle.dumps(FilterLimits()).hex()]))
-    assert b"kittiwake.cluster." in returned
-    assert pickle.loads(returned) == FilterLimits()
-    assert account.printed(["python", "-m", "actors.cli", "--version"]).startswith("kittiwake, version")
+def test_a_wheel_has_only_the_names_inside_the_package(account):
+    assert account.printed(["python", "-c", WHEEL_NAMES]) == "kittiwake.actors.launch\n"
+    find = "import importlib.util, kittiwake; print(importlib.util.find_spec('cluster'))"
+    assert account.printed(["python", "-c", find]) == "None\n"
 
 
-IN_A_FOLDER = """
-import pickle, sys, kittiwake
-from cluster import connect
-print(kittiwake.__file__, connect is kittiwake.connect, type(pickle.loads(bytes.fromhex(sys.argv[1]))).__module__)
-"""
-
-
-def test_importing_the_package_provides_the_former_names_without_the_pth_file(wheel, tmp_path):
-    """`pip install --target` leaves the same files, in a folder whose `.pth` files Python does not read."""
-    shutil.unpack_archive(wheel, tmp_path, "zip")
-    environment = {"PYTHONPATH": os.pathsep.join([str(tmp_path), str(site_packages(Path(sys.prefix)))])}
-    command = [sys.executable, "-S", "-c", IN_A_FOLDER, pickle.dumps(FilterLimits()).hex()]
-    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
-    expected = [str(tmp_path / "kittiwake/__init__.py"), "True", f"kittiwake.{FilterLimits.__module__}"]
-    assert done.stdout.split() == expected, done.stderr
-
-
-def test_the_start_file_provides_the_former_names(wheel, tmp_path):
-    """Python 3.15 and later call its entry point, and ignore the `.pth` file."""
-    shutil.unpack_archive(wheel, tmp_path, "zip")
-    entry = (tmp_path / "_kittiwake_aliases.start").read_text().strip()
-    program = f"import pkgutil; pkgutil.resolve_name({entry!r})(); import cluster.errors as one; print(one.__name__)"
-    environment = {"PYTHONPATH": os.pathsep.join([str(tmp_path), str(site_packages(Path(sys.prefix)))])}
-    done = subprocess.run([sys.executable, "-S", "-c", program], cwd=tmp_path, env=environment, capture_output=True)
-    assert done.stdout.strip() == b"kittiwake.cluster.errors", done.stderr
+def test_an_editable_installation_has_the_names_of_a_wheel(tmp_path):
+    printed = subprocess.check_output([sys.executable, "-c", WHEEL_NAMES], cwd=tmp_path, text=True)
+    assert printed == "actors.launch\n"
 
 
 OWN_MODULES = """
