@@ -34,7 +34,7 @@ import msgpack
 import numpy as np
 from numpy.typing import NDArray
 
-from bench.common.brokers import inside
+from bench.common.brokers import inside, is_checkout
 from bench.common.certificates import certificates
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
@@ -240,8 +240,7 @@ def measure_baseline(options: argparse.Namespace) -> dict[str, Any]:
     left_out = "baseline", "placement", "busy_cores", "json", "tls"
     given = {key: value for key, value in vars(options).items() if key not in left_out}
     words = [f"--{key.replace('_', '-')}={value}" for key, value in given.items()] + ["--tls"] * options.tls
-    module = "bench.pipeline" if (options.baseline / "bench/pipeline.py").is_file() else "bench.throughput"  # renamed
-    command = [sys.executable, "-m", module, "--json", *words]
+    command = [sys.executable, "-m", "bench.throughput", "--json", *words]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, **inside(options.baseline))
     if done.returncode:
         raise SystemExit(f"bench.throughput: the baseline has ended with status {done.returncode}: {done.stdout}")
@@ -363,7 +362,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
-    if options.baseline and not (options.baseline / "actors/cli.py").is_file():
+    if options.baseline and not is_checkout(options.baseline):
         parser.error(f"--baseline: {options.baseline} is not a checkout of Kittiwake")
     baseline = measure_baseline(options) if options.baseline else None
     with tempfile.TemporaryDirectory(prefix="kittiwake-bench-") as directory:

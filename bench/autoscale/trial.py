@@ -29,7 +29,8 @@ from bench.common.brokers import inside
 from bench.machines.hosts import isolate
 from bench.overload.mqtt.network import Client
 
-HERE = Path(__file__).parent
+OWN_FOLDER = "bench/autoscale"
+"""The helpers that import the broker's modules come from this folder of the checkout being measured."""
 TURN_S = 0.0015
 """The generator sleeps until this long after the start of its last turn, so that it reads many sockets at a time."""
 LEAD_S = 4
@@ -155,7 +156,11 @@ def _operations(folder: Path, began_s: float) -> list[dict[str, Any]]:
 
 async def measure(case: Case, deployment: Deployment, folder: Path, slowed: Mapping[str, str]) -> dict[str, Any]:
     """Offer the case's load to a running cluster, and return the result."""
-    command = [sys.executable, "-P", *map(str, (HERE / "watcher.py", deployment.config, folder))]
+    command = [
+        sys.executable,
+        "-P",
+        *map(str, (Path(case.checkout, OWN_FOLDER, "watcher.py"), deployment.config, folder)),
+    ]
     variables = inside(Path(case.checkout))["env"] | slowed
     fleet = (
         SdkFleet(deployment.mqtt, deployment.sdk, case.devices, case.filters)
@@ -187,7 +192,7 @@ async def measure(case: Case, deployment: Deployment, folder: Path, slowed: Mapp
 
 async def run(case: Case, folder: Path) -> None:
     slowed = {"LD_PRELOAD": os.environ.pop("LD_PRELOAD")}  # Ray's own processes and the launcher keep the real time
-    os.environ["PYTHONPATH"] = str(HERE / "site")
+    os.environ["PYTHONPATH"] = str(Path(case.checkout, OWN_FOLDER, "site"))
     log = folder / "broker.log"
     with tempfile.TemporaryDirectory(prefix="kw-") as name:  # Ray's sockets need a short path
         data = Path(name)

@@ -148,9 +148,8 @@ async def own_broker(
         yield RunningBroker(port, pids, process.pid, slices, status)
 
 
-def can_share_process(checkout: Path) -> bool:
-    """Return whether the checkout can run several slices in one process. The second name is that before 0.18.0."""
-    return any((checkout / "actors/broker/runtime" / name).is_file() for name in ("local_lanes.py", "handover.py"))
+def is_checkout(folder: Path) -> bool:
+    return (folder / "actors/cli.py").is_file()
 
 
 def inside(checkout: Path) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from multiprocessing.connection import Connection
 from typing import Any
 
 from bench.common.process import run
-from cluster import Client, Notification, connect
+from cluster import Client, connect
 from cluster.config import ProcessSettings, Timing
 from cluster.errors import KittiwakeError
 
@@ -73,11 +73,10 @@ async def read(stream: Any, columns: Columns, publishers: int, last: list[float]
     places = {publisher_name(place): place for place in range(publishers)}
     clock = time.monotonic
     publisher, sequence, times, counts, ids, redelivered = vars(columns).values()
-    marks = hasattr(Notification, "redelivered")
     async for notification in stream:
         now = clock()
         numbers = notification.subscription_ids
-        if marks and notification.redelivered:
+        if notification.redelivered:
             redelivered.append(len(times))
         publisher.append(places.get(notification.publisher, 0xFFFF))
         sequence.append(notification.sequence)

@@ -21,16 +21,12 @@ class Goal(NamedTuple):
 
 CPU, P50, P99 = ("cpu_us", "all"), ("delay_ms", "p50"), ("delay_ms", "p99")
 GOALS = [
-    Goal("busy", P50, "baseline", 0.6),
-    Goal("busy", CPU, "baseline", 1.15),
-    Goal("persistent", CPU, "baseline", 0.6),
     Goal("persistent-prefixes", P50, "rabbitmq", 2),
     Goal("persistent-prefixes", CPU, "rabbitmq", 0.8),
 ]
-"""The limits relative to the baseline are meant for release 0.20.9."""
 GUARDED = CPU, P50, P99, ("memory_mb",), ("ready_s",)
 NO_WORSE = 1.05
-"""The limit, relative to the baseline, of each GUARDED measurement that has no goal of its own."""
+"""The limit, relative to the baseline, of each GUARDED measurement."""
 
 
 def ratio(found: dict[str, BrokerResults], broker: str, peer: str, path: tuple[str, ...]) -> float | None:
@@ -52,8 +48,7 @@ def ratio_rows(results: Results) -> Iterator[dict[str, Any]]:
 
 def goal_rows(results: Results) -> Iterator[dict[str, Any]]:
     """Yield each goal that the results can be compared with."""
-    named = {(goal.scenario, goal.path) for goal in GOALS}
-    others = (Goal(*pair, "baseline", NO_WORSE) for pair in product(results, GUARDED) if pair not in named)
+    others = (Goal(*pair, "baseline", NO_WORSE) for pair in product(results, GUARDED))
     for goal in [*GOALS, *others]:
         ratios = {name: ratio(results.get(goal.scenario, {}), name, goal.peer, goal.path) for name in OWN}
         if any(ratios.values()):

@@ -54,7 +54,7 @@ COUNTERS: dict[str, Callable[[int], float]] = {
 async def measure(
     command: str, idle_s: float, window_s: float = CPU_S, checkout: Path | None = None, **sections: Any
 ) -> dict[str, float]:
-    defaults = msgspec.to_builtins(type(LOCAL_OUTPUT)())  # left out, because an older checkout may not accept them
+    defaults = msgspec.to_builtins(type(LOCAL_OUTPUT)())  # left out, so that each checkout uses its own
     output = {key: value for key, value in msgspec.to_builtins(LOCAL_OUTPUT).items() if value != defaults[key]}
     sections |= {"output": output, "web": {"port": 0}} if command == "up" else {}
     with tempfile.TemporaryDirectory(prefix="kittiwake-footprint-") as directory:

@@ -49,7 +49,7 @@ from unittest.mock import patch
 
 from actors.broker.listener.open_files import RESERVED, allow_open_files
 from actors.broker.startup.addresses import member_addresses
-from bench.common.brokers import THIS_CHECKOUT, RunningBroker, can_share_process, command_of, other_broker, own_broker
+from bench.common.brokers import THIS_CHECKOUT, RunningBroker, command_of, is_checkout, other_broker, own_broker
 from bench.common.environment import environment
 from bench.common.printing import show
 from bench.common.process import process_tree, rss_mb
@@ -150,8 +150,7 @@ def start(
 ) -> AbstractAsyncContextManager[RunningBroker]:
     if name == "mosquitto":
         return other_broker(name, directory)
-    # An older checkout's default limit refuses a fleet.
-    sections: dict[str, Any] = {} if name == OWN else {"durable": {"sessions": 2 * count}}
+    sections: dict[str, Any] = {}
     if options.passwords:
         sections["users"] = write_users(Path(directory, "users.yaml"), count, options.connection_points)
     checkout = THIS_CHECKOUT if name == OWN else options.baseline
@@ -161,8 +160,7 @@ def start(
         sections["layers"] = {"connection_points": options.connection_points}
         if name == OWN:
             sections["timing"] = {}
-        if can_share_process(checkout):
-            sections["processes"] = {"placement": "separate"}
+        sections["processes"] = {"placement": "separate"}
     return own_broker("edge" if options.edge else "up", directory, None, checkout, **sections)
 
 
@@ -273,7 +271,7 @@ def main(arguments: list[str] | None = None) -> int:
         raise SystemExit("bench.fleet: every number must be positive")
     if min(options.devices) < options.connection_points:
         raise SystemExit("bench.fleet: every connection point needs a device")
-    if options.baseline and not (options.baseline / "actors").is_dir():
+    if options.baseline and not is_checkout(options.baseline):
         raise SystemExit(f"bench.fleet: {options.baseline} is not a checkout of Kittiwake")
     with contextlib.redirect_stdout(sys.stderr):
         rows = asyncio.run(all_rows(options, sockets))

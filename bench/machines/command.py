@@ -80,9 +80,7 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
         "busiest or writer; see faults.py\n"
         f"KIND is one of {', '.join(faults.KINDS)}\nThe plans of partial faults are {', '.join(faults.PARTIAL_PLANS)}",
     )
-    parser.add_argument(
-        "--redis", action="store_true", help="keep the tables of Ray's head in Redis, as --previous also does"
-    )
+    parser.add_argument("--redis", action="store_true", help="keep the tables of Ray's head in Redis")
     parser.add_argument("--upgrade", action="store_true", help="measure upgrades instead of faults; see below")
     parser.add_argument("--devices", type=int, default=1000, help="with --upgrade, the size of the mixed fleet")
     parser.add_argument(
@@ -336,7 +334,7 @@ def main() -> int:
         work = options.logs or Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
         work.mkdir(exist_ok=options.logs is None)
         has_standby = not _kinds_in(options.plan or "").isdisjoint({"failover", *faults.PARTIAL})
-        has_redis = options.redis or options.previous is not None
+        has_redis = options.redis
         site = stack.enter_context(
             install(work.resolve(), has_standby=has_standby, has_redis=has_redis, boots=not options.upgrade)
         )

@@ -107,8 +107,7 @@ class UpgradeTrial:
             "acknowledged": sum(ledger.mark().values()),
             "lost": counts["lost"] + verdict.counts["lost"],
             "wills": verdict.counts["wills"],
-            # A crash may publish wills, and so does the stop of a release before 0.18.
-            "wills_excused": bool(options.previous or set(self._plan) & set(KILLS)),
+            "wills_excused": bool(set(self._plan) & set(KILLS)),  # a crash may publish wills
             "gap_s": gaps.get("replace"),
             "restart_gap_s": gaps.get("restart"),
             "missing": missing,

@@ -18,7 +18,6 @@ publication was not acknowledged, or if a fault or takeover did not complete.
 import argparse
 import asyncio
 import contextlib
-import inspect
 import itertools
 import json
 import random
@@ -40,7 +39,6 @@ from bench.recovery import load as recovery_load
 from bench.recovery.faults import ROLES, Injector
 from bench.recovery.report import WINDOW_S, Seen, failed, results_of
 from bench.scaling.command import slices, slices_text
-from cluster import connect
 from cluster.messages import CONNECTION_POINT
 
 DISTINCT = 2000
@@ -87,28 +85,10 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--subscriptions", type=int, default=10_000, help="total number of subscriptions")
     parser.add_argument("--clients", type=int, default=10, help="subscriber connections")
     parser.add_argument("--publishers", type=int, default=4, help="publisher connections")
-    parser.add_argument("--durable", choices=("auto", "yes", "no"), default="auto", help="use durable sessions")
+    parser.add_argument("--durable", choices=("yes", "no"), default="yes", help="use durable sessions")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     return parser
-
-
-def has_durable_sessions() -> bool:
-    return "durable" in inspect.signature(connect).parameters
-
-
-def is_durable(options: argparse.Namespace) -> bool:
-    return options.durable == "yes" or (options.durable == "auto" and has_durable_sessions())
-
-
-def session_options() -> dict[str, Any]:
-    """Return the arguments of `connect` that request a durable session."""
-    known = inspect.signature(connect).parameters
-    options: dict[str, Any] = {"durable": True}
-    for name in ("expires", "expires_s"):
-        if name in known:
-            options[name] = EXPIRES_S
-    return options
 
 
 def failover_url(endpoints: Sequence[str], first: int) -> str:
@@ -131,7 +111,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
     from actors.launch import launch
     from cluster.config import ClientLimits, ClientPort, Config, Layers, RaySettings
 
-    durable = is_durable(options)
+    durable = options.durable == "yes"
     # Without durable sessions, the subscribers' connection point must not be killed.
     apart = not durable and options.role in (CONNECTION_POINT, "all")
     publications, filters, expected = material(options)
@@ -169,7 +149,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
                 shares,
                 options.publishers,
                 quiet_s=DRAIN_S,
-                options=session_options() if durable else {},
+                options={"durable": True, "expires": EXPIRES_S} if durable else {},
             )
             subscribe_s: float = await workers.receive("subscribers")
             workers.start(
@@ -228,10 +208,8 @@ def check(options: argparse.Namespace) -> None:
         raise SystemExit("bench.recovery: kills, subscriptions, clients, publishers and the rate must be positive")
     if not 0 <= options.spares <= 64:
         raise SystemExit(f"bench.recovery: --spares must be 0 to 64, not {options.spares}")
-    if options.durable == "yes" and not has_durable_sessions():
-        raise SystemExit("bench.recovery: --durable yes, and this SDK has no durable sessions")
     if (
-        not is_durable(options)
+        options.durable == "no"
         and options.role in (CONNECTION_POINT, "all")
         and options.slices["connection_points"] < 2
     ):

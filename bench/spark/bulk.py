@@ -1,6 +1,6 @@
 """Times the loading of a whole log for `cost.py`: python -P bench/spark/bulk.py LOG ROWS REPEATS
 
-This file also runs with the packages of an earlier checkout, so it uses only what both have.
+Each checkout that is measured runs its own copy of this file.
 """
 
 import json

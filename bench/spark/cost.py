@@ -20,7 +20,7 @@ from typing import Any
 
 from deltalake import DeltaTable
 
-from bench.common.brokers import command_process, inside
+from bench.common.brokers import command_process, inside, is_checkout
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.process import process_tree, pss_mb, tree_cpu_s
@@ -62,7 +62,7 @@ async def small(checkout: Path, folder: Path, options: argparse.Namespace) -> di
 
 
 def bulk(checkout: Path, log: Path, options: argparse.Namespace) -> dict[str, Any]:
-    words = [sys.executable, "-P", Path(__file__).with_name("bulk.py"), log, options.rows, options.repeats]
+    words = [sys.executable, "-P", checkout.resolve() / "bench/spark/bulk.py", log, options.rows, options.repeats]
     printed = subprocess.check_output(list(map(str, words)), **inside(checkout))
     found: dict[str, Any] = {}
     for name, runs in json.loads(printed.splitlines()[-1]).items():
@@ -99,8 +99,8 @@ def main(arguments: list[str] | None = None) -> None:
     add("--rows", type=int, default=1_000_000, help="bulk: readings in the log (default: %(default)s)")
     add("--repeats", type=int, default=3, help="bulk: runs after the first (default: %(default)s)")
     options = parser.parse_args(arguments)
-    if options.baseline and not (options.baseline / "actors" / "services" / "pipeline").is_dir():
-        parser.error(f"--baseline: {options.baseline} is not a checkout of Kittiwake with a pipeline")
+    if options.baseline and not is_checkout(options.baseline):
+        parser.error(f"--baseline: {options.baseline} is not a checkout of Kittiwake")
     with tempfile.TemporaryDirectory() as work:
         print(json.dumps(asyncio.run(measure(Path(work), options)) | {"environment": environment()}, indent=2))
 

@@ -150,7 +150,7 @@ def test_goals_count_all_processes_and_skip_what_was_not_measured():
     busy = {"mosquitto": results(10, 1), "baseline": results(60, 10), "kittiwake": results(35, 11)}
     rows = goal_rows({"busy": busy, "quiet": {"kittiwake": results(35, 4)}})
     assert [(row["measurement"], row["kittiwake"], row["goal"], row["met"]) for row in rows] == [
-        ("cpu_us.all", 0.58, 1.15, True),
+        ("cpu_us.all", 0.58, 1.05, True),
         ("delay_ms.p99", 1.1, 1.05, False),
     ]
 
