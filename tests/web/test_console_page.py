@@ -178,7 +178,7 @@ async def test_workers_are_shown_with_their_slices(tmp_path, browser, monkeypatc
         await console.cluster.admin.scale(connection_points=2, access_points=2, matcher_copies=2, exit_points=2)
         status = await console.cluster.admin.status() | {"workers": 2}
         for one in status["members"]:  # an in-memory cluster has no processes
-            one.update(worker=one["slot"], shared_process=f"shared-{one['slot']}", measures={"useful_share": 0.2})
+            one.update(worker=one["slot"], shared_process=f"shared-{one['slot']}", measures={"load_share": 0.2})
         monkeypatch.setattr(type(console.cluster.admin), "status", lambda _: asyncio.sleep(0, status))
         monkeypatch.setattr("actors.services.web.console.watch.SAMPLE_S", 0.05)
         async with opened(browser, f"{console.url}/cluster#{console.key}") as page:

@@ -43,6 +43,7 @@ def measures(layer: str, slot: int, use: float) -> dict[str, Any]:
     """Return a slice's metrics as they appear in its status row."""
     return {
         "useful_share": use,
+        "load_share": use,
         "publications_per_s": 2345.0,
         "notifications_per_s": 54_321.0 if layer in ("connection_point", "exit_point") else None,
         "backlog_messages": 10 * slot,

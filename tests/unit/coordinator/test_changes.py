@@ -839,4 +839,7 @@ def test_a_state_that_was_stored_in_the_middle_of_a_stop_swap_opens(cold: bool) 
         control.rejoin()
     control.serve()
     assert control.machine._shared.stored.strategy == "waves"
-    assert len(control.slots(MATCHER)) == (1 if cold else 3), "as with any strategy, a cold start ends the operation"
+    assert control.operation()["state"] == "aborted", "as with any strategy, because nothing was committed"
+    control.ask("scale", matchers=3)
+    control.settle()
+    assert len(control.slots(MATCHER)) == 3
