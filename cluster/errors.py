@@ -42,6 +42,10 @@ class ConfigError(KittiwakeError):
     code = "config"
 
 
+class MisplacedDataError(ConfigError):
+    """What a relative path in a configuration names is under the working directory, and not beside the file."""
+
+
 class CodecError(KittiwakeError):
     """Received bytes are not a valid frame or message. The connection to their sender is closed."""
 

@@ -100,7 +100,7 @@ def _is_configured(owner: Owner) -> bool:
     if owner.file is None or not os.path.exists(owner.file):
         return False
     try:
-        config = load_config(owner.file, guarded=False, reads_areas=False)
+        config = load_config(owner.file, guarded=False, reads_areas=False, checks_location=False)
     except ConfigError:  # it may be in the middle of an edit
         return True
     return config.name == owner.name and os.path.realpath(config.directory) in (owner.directory, owner.file_directory)
@@ -195,7 +195,9 @@ def _local_owner(config: Config, file: str | None) -> Owner:
     """Return the record that the data directory has once the cluster runs in it."""
     directory, former = config.directory, recorded_owner(config.directory)
     inode = directory.stat().st_ino if directory.exists() else 0
-    named = file and os.path.realpath(load_config(file, guarded=False, reads_areas=False).directory)
+    named = file and os.path.realpath(
+        load_config(file, guarded=False, reads_areas=False, checks_location=False).directory
+    )
     owner = Owner(config.name, "", socket.gethostname(), os.path.realpath(directory), inode, file, named)
     if former is None:
         return owner

@@ -158,7 +158,7 @@ def _config_text(config: Config, path: Path | None, folder: Path, notes: list[st
         try:
             if read_yaml(path) is None:
                 raise ConfigError(f"{path} is empty")
-            load_config(path, guarded=False)
+            load_config(path, guarded=False, checks_location=False)
             return path.read_bytes()
         except ConfigError as error:
             notes.append(f"{CONFIG_FILE} has the running cluster's settings, without an uplink's, because: {error}")

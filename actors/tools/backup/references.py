@@ -17,7 +17,6 @@ from actors.tools.backup.archive import ArchiveWriter, BackupError
 from cluster.areas.files import AreaFile, with_arguments
 from cluster.config import SHIPPED_OUTLINES, USERS_FILE, Config
 from cluster.config.area_files import FILTER_KEYS
-from cluster.config.loading import found_file
 from cluster.config.paths import file_keys
 from cluster.config.removed import removal_of
 from cluster.config.sinks import KAFKA_FILES
@@ -71,13 +70,11 @@ class ReferencedFiles:
             if keys == "web/outline" and value in SHIPPED_OUTLINES:
                 return value
             if _KAFKA_PATHS.fullmatch(keys):
-                if os.path.isfile(path := found_file(source.parent, value)) and os.access(path, os.R_OK):
+                if os.path.isfile(path := source.parent / os.path.expanduser(value)) and os.access(path, os.R_OK):
                     return "files/" + self._add(source, str(path))
                 if value != "probe":
                     self._notes.append(f"{value}, which a Kafka sink names, is not a readable file, and was left out")
             elif _CONFIG_PATHS.fullmatch(keys):
-                if keys == "metrics/token_file" or keys.endswith("/client_crl"):
-                    value = str(found_file(source.parent, value))
                 value = "files/" + self._add(source, value, _POLICY_PATHS if keys == "autoscaler" else None)
             elif keys not in _RESTORED and keys.endswith("/url"):
                 for name in _URL_FILES.findall(value):

@@ -34,7 +34,7 @@ from actors.tools.commands.options import config_option
 from actors.tools.commands.running import SignalHandlers, run
 from actors.tools.commands.status import loss_lines, mqtt_line, page_lines
 from cluster.client.address import join_address, join_url, parse_url
-from cluster.config import Config, directory_warning, kept_directory, load_config, read_yaml
+from cluster.config import Config, load_config, read_yaml
 from cluster.coordinator.stalls import reason_to_give_up, stall_limit_s
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import store_warnings
@@ -133,9 +133,8 @@ def up(
     if replaces and fresh:
         raise click.UsageError("--replace keeps the cluster's state, and --fresh discards it: give only one")
     path = given_config(config_path)
-    config = placed(load_config(path, remark=show_remark), path, port, directory)
+    config = placed(load_config(path, checks_location=directory is None, remark=show_remark), path, port, directory)
     click.get_current_context().with_resource(logging_to_stderr(config.log))
-    check_directory(path, directory, fresh)
     site = _site(config, path)
     file = started_file(site, path)
     list_as_starting(config)
@@ -189,19 +188,6 @@ def placed(config: Config, path: str | None, port: int | None, directory: str | 
         if path is None and called:
             config = replace(config, name=called)
     return config
-
-
-def check_directory(path: str | None, directory: str | None, fresh: bool) -> None:
-    """Warn if the file's data directory is ambiguous, and refuse --fresh for data that may be another cluster's."""
-    if path is None or directory is not None:
-        return
-    if fresh and (kept := kept_directory(path)) is not None:
-        raise click.UsageError(
-            f"--fresh would discard the data in {kept}, which is under the working directory and not beside {path}, "
-            "so it may be another cluster's. Name the data directory with --directory"
-        )
-    if warning := directory_warning(path):
-        report(warning)
 
 
 def prepare_start(config: Config, path: str | None, fresh: bool) -> None:

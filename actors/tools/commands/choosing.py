@@ -22,8 +22,8 @@ from actors.broker.startup.starting import starting
 from actors.broker.storage.owner_records import recorded_owner
 from actors.tools.commands.changing import is_changing
 from cluster.client.address import DEFAULT_URL, URL_VARIABLE, has_tls, join_url, parse_address, parse_url
-from cluster.config import Config, directory_warning, load_config, read_yaml
-from cluster.errors import ConfigError, KittiwakeError
+from cluster.config import Config, load_config, read_yaml
+from cluster.errors import ConfigError, KittiwakeError, MisplacedDataError
 
 CONFIG_VARIABLE = "KITTIWAKE_CONFIG"
 
@@ -117,7 +117,12 @@ def named_config(given: str, *, guarded: bool = True, reads_areas: bool = False)
     if path.is_file():
         if read_yaml(path) is None and (cluster := started_with(path)) is not None:
             return cluster.config  # the file has been emptied, and the defaults would select another cluster
-        return file_config(path, guarded=guarded, reads_areas=reads_areas)
+        try:
+            return file_config(path, guarded=guarded, reads_areas=reads_areas)
+        except MisplacedDataError:
+            if (cluster := started_with(path)) is None:
+                raise
+            return cluster.config  # it uses those data, and must be stopped before they can be moved
     clusters = running()
     called = [one for one in clusters if one.run.name == given]
     if path.is_dir():
@@ -143,11 +148,11 @@ def file_config(
     """
     if path is None:
         return default_config()
-    config = load_config(path, guarded=guarded, reads_areas=reads_areas, remark=_report)
+    config = load_config(
+        path, guarded=guarded, reads_areas=reads_areas, checks_location=directory is None, remark=_report
+    )
     if directory is not None:
         return config
-    if warning := directory_warning(path):
-        _report(warning)
     try:
         with contextlib.suppress(PermissionError):  # the command may not need the directory
             check_data_directory(config, path)

@@ -109,18 +109,18 @@ def run_edge(
     """
     from actors.broker.edge.settings import load_edge_settings
     from actors.broker.edge.site import LocalUplink
-    from actors.tools.commands.broker import check_directory, list_as_starting, placed, started_file
+    from actors.tools.commands.broker import list_as_starting, placed, started_file
     from actors.tools.lifecycle.reloading import ignoring_hangups
 
     guard_streams()
     if file is not None and config_path is not None:
         raise click.UsageError("FILE and --config both name the configuration: give only one")
     path = given_config(file or config_path)
-    config = placed(Config() if path is None else load_config(path, remark=show_remark), path, port, directory)
+    loaded = Config() if path is None else load_config(path, checks_location=directory is None, remark=show_remark)
+    config = placed(loaded, path, port, directory)
     if config.pipeline is not None and config.output == LOCAL_OUTPUT and find_spec("pyarrow") is None:
         config = replace(config, output=OutputSettings())  # serve anyway; the pipeline reports the missing extra
     click.get_current_context().with_resource(logging_to_stderr(config.log))
-    check_directory(path, directory, fresh)
     settings = load_edge_settings(path)
     if given := {key: value for key, value in upstream.items() if value is not None}:
         if settings.upstream is None and "url" not in given:
@@ -288,7 +288,9 @@ def check(file: str, reading: str | None, topic: str | None) -> None:
 
     settings = load_edge_settings(file)
     site = LocalUplink(
-        load_config(file), replace(settings, upstream=settings.upstream or BrokerSettings("localhost")), file
+        load_config(file, checks_location=False),
+        replace(settings, upstream=settings.upstream or BrokerSettings("localhost")),
+        file,
     )
     privacy = site.rules.compiled(site.privacy_compiler(b""))
     if privacy is None or site.rules.problems():

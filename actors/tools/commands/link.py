@@ -154,7 +154,7 @@ def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None,
         session_s=int(given["session_expiry"]),
     )
     payloads = given["payload_rules"] and payload_reader(
-        with_devices(load_config(given["payload_rules"], reads_areas=False))
+        with_devices(load_config(given["payload_rules"], reads_areas=False, checks_location=False))
     )
     directory, rules = (given[key] and Path(given[key]).absolute() for key in ("directory", "rules"))
     settings = LinkSettings(source, destination, options, outbox, payloads, given["name"], directory, rules)

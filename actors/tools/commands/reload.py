@@ -50,7 +50,10 @@ def _cluster_of(config_path: str | None) -> Config:
     """Return the selected cluster. A file selects the cluster that was started with it, even with --directory."""
     given = given_file(config_path)
     started = None if given is None else started_with(Path(given).expanduser())
-    if started is None or load_config(Path(str(given)).expanduser(), reads_areas=False).is_detached:
+    if (
+        started is None
+        or load_config(Path(str(given)).expanduser(), reads_areas=False, checks_location=False).is_detached
+    ):
         return chosen_config(config_path)
     return named(started.config)
 

@@ -101,7 +101,8 @@ def check_files(config: Config) -> None:
 
 def describe_file(path: str | None) -> ConfigFile:
     """Return what a launcher records about its configuration file. Raises ConfigError."""
-    return ConfigFile(path and str(Path(path).absolute()), _file_fingerprints(load_config(path), path))
+    config = load_config(path, checks_location=False)
+    return ConfigFile(path and str(Path(path).absolute()), _file_fingerprints(config, path))
 
 
 def _file_fingerprints(config: Config, path: str | None) -> dict[str, str]:
@@ -122,7 +123,7 @@ def _plan(
     """
     if read_yaml(path) is None:
         raise ConfigError(f"{path} is empty, perhaps because it is being saved; `{{}}` stands for the defaults")
-    config = load_config(path, remark=remark)
+    config = load_config(path, checks_location=False, remark=remark)
     # There are two comparisons. `former` against `written` shows what was edited in the file, and decides what needs a
     # restart. `running` against `wanted` shows what differs from the cluster, and decides what is applied.
     if run.file is not None:

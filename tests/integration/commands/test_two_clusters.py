@@ -79,32 +79,26 @@ def two(tmp_path, monkeypatch):
 
 
 def test_the_data_beside_the_file_come_before_those_in_the_working_directory(two, tmp_path):
-    with contextlib.chdir(tmp_path / "two"):
-        assert kittiwake("user", "add", "ana", "--role", "operator", "--config", two).exit_code == 0
+    with contextlib.chdir(tmp_path / "two"), edge(two):
+        pass
     before = (tmp_path / "one/data/coordinator.db").read_bytes()
     with edge(two, "--fresh"):
         assert selected(tmp_path / "two/data") == "two"
-        listed = kittiwake("user", "list", "--config", two)
-    assert "ana" in listed.stdout
-    assert all(str(tmp_path / name / "data") in listed.stderr for name in ("one", "two"))
     assert (tmp_path / "one/data/coordinator.db").read_bytes() == before
 
 
-def test_the_data_in_the_working_directory_are_used_with_a_warning_and_discarded_only_by_name(two, tmp_path):
+def test_the_data_in_the_working_directory_are_used_only_by_name(two, tmp_path):
     data = tmp_path / "one" / "data"
-    assert "holds the data of cluster 'one'" in refusal(two)
     (data / "owner.json").unlink()  # as an earlier release leaves it
-    for words in (["status", "--config"], ["config", "check"], ["store", "checkpoint", "--config"]):
-        assert f"using the data in {data}" in kittiwake(*words, two).stderr
-    for command in (["edge"], ["up", "--detach"]):  # neither would start Ray
-        refused = subprocess.run(
-            [*KITTIWAKE, *command, "--config", two, "--fresh"], capture_output=True, text=True, timeout=60
-        )
-        assert refused.returncode == 2
-        assert f"--fresh would discard the data in {data}" in refused.stderr
-    for options in ([], ["--fresh", "--directory", "data"]):
-        with edge(two, *options):
-            assert selected(data) == "two"
+    errors = [refusal(two), refusal(two, "--fresh"), refusal("--config", two, command="up")]
+    for words in (["status", "--config"], ["config", "check"], ["user", "list", "--config"]):
+        errors.append(kittiwake(*words, two).stderr)
+    for error in errors:
+        assert str(data) in error
+        assert str(tmp_path / "two" / "data") in error
+    with edge(two, "--directory", "data"):
+        assert selected(data) == selected(two) == "two"
+        assert kittiwake("reload", "--config", two).exit_code == 0
 
 
 def test_commands_for_a_copied_folder_leave_the_original_alone(tmp_path):

@@ -173,7 +173,7 @@ def test_a_file_without_output_writes_none_and_up_shows_how_to_enable_it(launche
     assert launched.configs[1].output.path == "output"
 
 
-def test_it_reports_that_it_resumes_from_an_earlier_version(
+def test_it_does_not_start_empty_if_the_data_are_under_the_working_directory(
     launched: Launched, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "work" / "data").mkdir(parents=True)
@@ -182,11 +182,8 @@ def test_it_reports_that_it_resumes_from_an_earlier_version(
     monkeypatch.chdir(tmp_path / "work")
     monkeypatch.setenv("KITTIWAKE_CONFIG", "../mine.yaml")
     result = kittiwake("up")
-    (config,) = launched.configs
-    assert config.directory == tmp_path / "work" / "data"
-    assert untimed(result.stderr).startswith(
-        f"WARNING kittiwake: using the data in {config.directory}, under the working directory, because "
-    )
+    assert (result.exit_code, launched.configs) == (1, [])
+    assert all(str(folder / "data") in result.stderr for folder in (tmp_path, tmp_path / "work"))
 
 
 def test_it_stays_while_the_coordinator_does_not_answer(launched: Launched) -> None:

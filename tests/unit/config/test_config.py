@@ -14,7 +14,6 @@ from cluster.config import (
     TlsFiles,
     config_from,
     is_loopback,
-    kept_directory,
     load_config,
 )
 from cluster.errors import ConfigError
@@ -314,7 +313,6 @@ def test_paths_count_from_the_file(tmp_path: Path, elsewhere: Path) -> None:
         assert Path(str(config.autoscaler)).resolve() == path.parent / "few.yaml"
         assert Path(str(config.metrics.token_file)).resolve() == path.parent / "token"
         assert config.output.path == "output"
-        assert kept_directory(given) is None
         assert config.users_file == config.directory / "users.yaml"
     path.write_text("users: ours.yaml\nclient_port: {tls: {certificate: a.pem, key: /etc/a.key}}\n")
     config = load_config(path)
@@ -325,17 +323,31 @@ def test_paths_count_from_the_file(tmp_path: Path, elsewhere: Path) -> None:
     assert (config.data_directory, config.metrics.token_file) == ("~/data", "/etc/token")
 
 
-def test_what_an_earlier_version_left_below_the_working_directory_is_gone_on_with(
-    tmp_path: Path, elsewhere: Path
-) -> None:
+def test_data_that_exist_only_under_the_working_directory_are_refused(tmp_path: Path, elsewhere: Path) -> None:
     path = tmp_path / "mine.yaml"
-    path.write_text("data_directory: data\nmetrics: {token_file: token}\n")
-    (elsewhere / "token").write_text("secret")
+    path.write_text("data_directory: data\n")
     (elsewhere / "data").mkdir()
     assert load_config(path).directory == tmp_path / "data", "a folder that holds no cluster's data is somebody else's"
     (elsewhere / "data" / "coordinator.db").write_text("")
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / ".gitkeep").touch()
-    config = load_config(path)
-    assert config.directory == kept_directory(path) == elsewhere / "data"
-    assert config.metrics.token_file == str(elsewhere / "token")
+    (tmp_path / "data" / "users.yaml").touch()
+    with pytest.raises(ConfigError, match=f"is {tmp_path}/data, .* some in {elsewhere}/data, "):
+        load_config(path)
+    (tmp_path / "data" / "coordinator.db").write_text("")
+    assert load_config(path).directory == tmp_path / "data"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "metrics: {token_file: secret}",
+        "client_port: {tls: {certificate: a, key: a, client_ca: a, client_crl: secret}}",
+        "sinks: {s: {filter: '*', kafka: {servers: localhost, topic: t, options: {ssl.key.location: secret}}}}",
+    ],
+)
+def test_a_file_that_exists_only_in_the_working_directory_is_refused(tmp_path, elsewhere, text):
+    (path := tmp_path / "mine.yaml").write_text(text)
+    (elsewhere / "secret").touch()
+    with pytest.raises(ConfigError, match=f"secret is not in {tmp_path}, .* working directory {elsewhere}"):
+        load_config(path)

@@ -176,7 +176,7 @@ def test_the_restored_configuration_refers_only_to_restored_files(backup, tmp_pa
     assert not any(stat.S_IMODE(path.stat().st_mode) & 0o077 for path in (backup, folder, *folder.rglob("*")))
 
 
-@pytest.mark.parametrize("places", [["etc"], ["work"], ["etc", "work"]], ids="+".join)
+@pytest.mark.parametrize("places", [["etc"], ["etc", "work"]], ids="+".join)
 def test_revocation_lists_and_kafka_files_are_found_and_restored(tmp_path, monkeypatch, places):
     for folder in ("etc/data", "work"):
         (tmp_path / folder).mkdir(parents=True)
