@@ -5,7 +5,7 @@ import click
 CHANGING: dict[str, str | None] = {
     **dict.fromkeys(("reload", "stop", "scale", "replace", "drain", "rebalance", "abort", "ngsi")),
     **{f"autoscaler {name}": None for name in ("mode", "pause", "resume")},
-    **{f"store {name}": None for name in ("import", "rollback", "checkpoint")},
+    **{f"store {name}": None for name in ("import", "rollback")},
     **{f"user {name}": None for name in ("add", "apply", "disable", "enable", "import", "remove", "role", "rotate")},
     **{f"condition {name}": None for name in ("define", "remove", "retire")},
     **{f"clients {name}": None for name in ("disconnect", "delete")},
