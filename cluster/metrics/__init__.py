@@ -12,7 +12,3 @@ series        a slice's counters as Prometheus series
 health        the health verdict as a Prometheus metric
 groups        the backlog and members of the worker groups as Prometheus series
 """
-
-from cluster.metrics.catalogue import METRICS
-
-__all__ = ["METRICS"]  # the frozen scripts in tests/released read it here
