@@ -24,7 +24,7 @@ from statistics import median
 from typing import Any
 
 from bench.common import artemis
-from bench.common.brokers import can_share_process
+from bench.common.brokers import is_checkout
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.servers import find_program
@@ -126,8 +126,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     options = parser.parse_args(arguments)
     if min(options.devices, options.rounds, options.seconds) <= 0:
         parser.error("--devices, --rounds and --seconds must be positive")
-    if options.baseline is not None and not can_share_process(options.baseline):
-        parser.error(f"--baseline: {options.baseline} is not a checkout of Kittiwake that can run in one process")
+    if options.baseline is not None and not is_checkout(options.baseline):
+        parser.error(f"--baseline: {options.baseline} is not a checkout of Kittiwake")
     try:
         for name in options.peers:
             find_program(PROGRAMS[name])

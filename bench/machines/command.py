@@ -334,9 +334,8 @@ def main() -> int:
         work = options.logs or Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
         work.mkdir(exist_ok=options.logs is None)
         has_standby = not _kinds_in(options.plan or "").isdisjoint({"failover", *faults.PARTIAL})
-        has_redis = options.redis
         site = stack.enter_context(
-            install(work.resolve(), has_standby=has_standby, has_redis=has_redis, boots=not options.upgrade)
+            install(work.resolve(), has_standby=has_standby, has_redis=options.redis, boots=not options.upgrade)
         )
         if options.upgrade:
             results = run(upgrade.UpgradeTrial(site, clients, options).run()) | described
