@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from actors.broker.clients import admin_client
 from actors.broker.clients.admin_client import open_admin, read_status
+from actors.broker.process.release import RELEASE
 from actors.broker.startup import run_record
 from actors.broker.startup.run_files import RunFile, read_run_file, run_path
 from actors.broker.startup.run_record import LAUNCH, NotRunning, launch_lock, read_record
@@ -54,6 +55,7 @@ async def coordinator(config, folder):
     local = Config(data_directory=str(folder), client_port=ClientPort(port=0), mqtt=MqttSettings(False), timing=PATIENT)
     cluster = Sockets(local, folder)
     await cluster.start()
+    cluster.coordinator.process = {"pid": 1, "release": RELEASE}
     with open_store(config) as store:
         table = LeaseTable(store.postgres, Candidate("coordinator", "node", LOOPBACK, 1))
         table.create()
