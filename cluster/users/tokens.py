@@ -36,8 +36,8 @@ class Tokens(Settings, frozen=True, omit_defaults=True):
     user: The claim that contains the user name.
     role: The claim that contains the role name, alone or in a list. Use dots for nested claims, as in
     `realm_access.roles`.
-    roles: Maps values of that claim, such as groups, to roles. The first entry found in the token applies. Without a
-    match, the claim must name exactly one role.
+    roles: Maps values of that claim, such as groups, to roles. The first entry found in the token applies, and
+    other values grant nothing. If this is empty, the claim must name exactly one role.
     """
 
     issuer: str
@@ -54,7 +54,7 @@ class TokenHolder(NamedTuple):
     roles: tuple[str, ...]
     """The roles that the token grants.
 
-    This is the role mapped by `Tokens.roles` if there is one, otherwise the values of the role claim.
+    With `Tokens.roles`, this is the first mapped role, if any. Without it, these are the values of the role claim.
     """
     ends_ms: int  # the token's expiry, in Unix milliseconds
     key: bytes  # the digest of the key that has signed it
@@ -123,9 +123,14 @@ class TokenValidator:
         user = claims.get(self._settings.user)
         if not isinstance(user, str):
             raise TokenError(f"the token has no user name: its {self._settings.user} is not text")
+        return TokenHolder(user, self._roles(claims), int(ends_s * 1000), key)
+
+    def _roles(self, claims: dict[str, Any]) -> tuple[str, ...]:
         words = _words(claims, self._settings.role)
-        mapped = tuple(role for word, role in self._settings.roles.items() if word in words)
-        return TokenHolder(user, mapped[:1] or words, int(ends_s * 1000), key)
+        if not self._settings.roles:
+            return words
+        # An issuer serves other applications too, whose roles may have the same names as ours.
+        return tuple(role for word, role in self._settings.roles.items() if word in words)[:1]
 
     def _claims(self, token: str) -> tuple[dict[str, Any], bytes]:
         """Verify the token's signature, issuer and audience. Return its claims and key digest, or raise PyJWTError."""

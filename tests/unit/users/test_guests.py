@@ -155,12 +155,25 @@ def test_groups_and_several_roles_are_mapped_in_the_order_of_the_file():
     for claim, role in (
         (["/other", "/d3"], "district"),
         (["/d3", "district", "operator"], "operator"),
-        (["district", "district"], "district"),
+        (["/d3", "/d3"], "district"),
     ):
         assert made.login(request("", token(role=claim)), NOW).permission.role == role
     assert wrong(made.login(request("", token(role="/other/operator")), NOW))
     with pytest.raises(ConfigError, match=r"u\.yaml:1: tokens\.roles\./d3: no role 'none'"):
         users_from(b"tokens: {issuer: i, audience: a, keys: k, roles: {/d3: none}}", "u.yaml", Path())
+
+
+def test_with_a_map_the_role_of_another_application_grants_nothing():
+    roles = {"broker-admin": "operator", "d3": "district"}
+    made = gate(tokens=msgspec.structs.replace(DOCUMENT.tokens, role="realm_access.roles", roles=roles))
+    foreign = token(realm_access={"roles": ["offline_access", "uma_authorization", "operator"]})
+    assert "`tokens.roles`" in wrong(made.login(request("", foreign), NOW))
+    assert "`tokens.roles`" in wrong(made.renew("ana", foreign, NOW))
+    assert made.login(request("", token(realm_access={"roles": ["operator", "d3"]})), NOW).permission.role == "district"
+
+
+def test_without_a_map_the_claim_names_the_role():
+    assert gate().login(request("", token(role=["other", "district", "district"])), NOW).permission.role == "district"
 
 
 def test_the_answers_of_a_directory() -> None:
