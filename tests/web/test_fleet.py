@@ -14,7 +14,7 @@ from playwright.async_api import expect
 
 from actors.services.web.history import index
 from actors.services.web.history.devices import crossings_of
-from actors.services.web.history.timelines import Timeline
+from actors.services.web.history.timelines import Selection, Timeline
 from actors.services.web.portal.series import Bounds, Measurement, StationSeries
 from cluster.config import config_from
 from cluster.readings.limits import limits_from
@@ -154,7 +154,7 @@ def test_repeated_states_and_positions_expire_and_a_roles_past_hides_earlier_one
         assert len(found.timelines.newest(way, 99)) == 2
     with index.transaction(path, after_ms=9 * DAY_MS) as found:
         assert found.timelines.changes(DOOR, 0, 11 * DAY_MS, 99) == [(10 * DAY_MS, True)]
-        assert found.timelines.sample([way], 0, 11 * DAY_MS, 99) == [(10 * DAY_MS, [10, 0])]
+        assert found.timelines.sample([Selection(way)], 0, 11 * DAY_MS, 99) == [(10 * DAY_MS, [10, 0])]
 
 
 async def test_a_history_of_the_previous_format_is_readable_and_gains_tracks(tmp_path):

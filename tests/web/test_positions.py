@@ -135,6 +135,7 @@ async def test_a_history_of_the_last_release_keeps_its_tracks_and_gains_the_othe
     ):
         assert await latitudes(http, "van") == [60]
     with contextlib.closing(sqlite3.connect(next(tmp_path.glob("history/*.sqlite")))) as database, database:
+        database.execute("update timeline set quantity = '' where quantity like 'with %'")
         database.execute("delete from report where timeline in (select id from timeline where quantity != '')")
         database.execute("delete from timeline where quantity != ''")
         database.execute("delete from quantity where name != 'speed'")

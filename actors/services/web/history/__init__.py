@@ -2,6 +2,7 @@
 
     index      the SQLite file: readings, hourly aggregates, and the read position in the output
     timelines  the tables of states, positions and groups
+    tracks     selects the positions that a visitor sees under today's settings
     devices    tracks, changes of states, and readings that crossed a limit
     follower   fills the index with the readings that visitors may see, and queries it
     thinning   downsamples a time range to at most 2,000 points

@@ -2,13 +2,14 @@
 
 import heapq
 from collections import defaultdict
-from collections.abc import Collection, Mapping
-from typing import Final, NamedTuple, get_args
+from collections.abc import Mapping
+from typing import Final, NamedTuple
 
 from actors.services.web.history.index import DAY_MS, HOUR_MS, HistoryIndex, hour_end
 from actors.services.web.history.thinning import POINTS_MAX
 from actors.services.web.history.timelines import Report, Timeline
-from actors.services.web.portal.positions import POSITION, Scope, Source
+from actors.services.web.history.tracks import Offer, Tracks
+from actors.services.web.portal.positions import POSITION
 from actors.services.web.portal.series import ALARM_HOURS, RECENT_TIMES, Bounds, Crossing, Measurement
 from cluster.language.geo import is_position
 
@@ -33,7 +34,7 @@ class Track(NamedTuple):
     states: dict[str, list[Report]]
 
 
-def past_of(index: HistoryIndex, quantity: str, span_ms: int, most: int, scope: Scope) -> dict[str, StationPast]:
+def past_of(index: HistoryIndex, quantity: str, span_ms: int, most: int, offer: Offer) -> dict[str, StationPast]:
     """Return each station's recent readings (see `HistoryIndex.recent`), its newest state, and its last positions."""
     timelines = index.timelines
     pasts: defaultdict[str, StationPast] = defaultdict(lambda: StationPast([], [], []))
@@ -43,34 +44,25 @@ def past_of(index: HistoryIndex, quantity: str, span_ms: int, most: int, scope: 
     for station, (measurements, times_s, _) in pasts.items():
         times_s += [time_ms / 1000 for time_ms in index.last_times(station, quantity, RECENT_TIMES)]
         for _, groups in timelines.newest(Timeline("groups", quantity, station)):
-            measurements[-1] = measurements[-1]._replace(groups=tuple(groups))
-    for station in timelines.stations("state", quantity):
+            current = tuple(name for name in groups if name in offer.groups.get(quantity, ()))
+            measurements[-1] = measurements[-1]._replace(groups=current)
+    for station in timelines.stations("state", quantity) if quantity in offer.states else ():
         if reports := timelines.newest(Timeline("state", quantity, station), RECENT_TIMES):
             (time_ms, state), (measurements, times_s, _) = reports[-1], pasts[station]
             times_s += [report.time_ms / 1000 for report in reports]
             if not measurements or measurements[-1].time_s < time_ms / 1000:
                 measurements.append(Measurement(time_ms / 1000, 0, None, None, state))
-    stations = list(pasts)
-    if quantity == POSITION and scope == "all":
-        stations = list({station for source in get_args(Source) for station in timelines.stations("position", source)})
-    for station in stations:
-        reports = sorted(one for key in _ways(station, scope) for one in timelines.newest(key, RECENT_TIMES))
-        pasts[station].fixes.extend(Measurement.of_fix(time_ms / 1000, *place) for time_ms, place in reports)
+    tracks = Tracks(index, offer)
+    for station in tracks.stations() if quantity == POSITION else list(pasts):
+        if fixes := fixes_of(index, tracks, station):
+            pasts[station].fixes.extend(fixes)
     return pasts
 
 
-def _ways(station: str, scope: Scope) -> list[Timeline]:
-    """Return the timelines of a station's positions that a visitor sees. Visitors of all scopes may share an index."""
-    return [
-        Timeline("position", source, station) for source in ([""] if scope == "with_quantity" else get_args(Source))
-    ]
-
-
-def is_known(index: HistoryIndex, station: str, quantities: Collection[str]) -> bool:
-    """Return whether a station has sent any of these quantities."""
-    return any(
-        index.series(station, one) or index.timelines.newest(Timeline("state", one, station)) for one in quantities
-    )
+def fixes_of(index: HistoryIndex, tracks: Tracks, station: str) -> list[Measurement]:
+    """Return the last few positions of a station that the visitor sees, oldest first."""
+    reports = index.timelines.newest_of(tracks.visible(station), RECENT_TIMES)
+    return [Measurement.of_fix(time_ms / 1000, *place) for time_ms, place in reports]
 
 
 def changes_of(index: HistoryIndex, station: str, quantity: str, days: int, until_ms: int | None) -> list[Report]:
@@ -84,14 +76,13 @@ def _newest_ms(index: HistoryIndex, key: Timeline) -> int:
     return max((report.time_ms for report in index.timelines.newest(key)), default=0)
 
 
-def track_of(
-    index: HistoryIndex, station: str, states: Collection[str], days: int, until_ms: int | None, scope: Scope
-) -> Track:
+def track_of(index: HistoryIndex, station: str, days: int, until_ms: int | None, offer: Offer) -> Track:
     """Return a station's positions in the TRACK_MS up to `until_ms`, and its states in the `days` days up to then."""
-    keys = _ways(station, scope)
-    end_ms = max(_newest_ms(index, key) for key in keys) if until_ms is None else until_ms
-    changes = {name: changes_of(index, station, name, days, until_ms) for name in sorted(states)}
-    positions = index.timelines.sample(keys, end_ms - TRACK_MS, end_ms, POINTS_MAX)
+    visible = Tracks(index, offer).visible(station)
+    newest_ms = max((report.time_ms for report in index.timelines.newest_of(visible, 1)), default=0)
+    end_ms = newest_ms if until_ms is None else until_ms
+    changes = {name: changes_of(index, station, name, days, until_ms) for name in sorted(offer.states)}
+    positions = index.timelines.sample(visible, end_ms - TRACK_MS, end_ms, POINTS_MAX)
     return Track(positions, {name: found for name, found in changes.items() if found})
 
 

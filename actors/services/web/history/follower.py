@@ -2,7 +2,8 @@
 
 The output files have no permissions, so only readings that the visitor may receive are indexed. Each permission has its
 own index file. A narrower permission therefore never shows data indexed under a wider one, and reverting a change
-restores hours that the output has since deleted.
+restores hours that the output has since deleted. The other settings are applied to each query, because the index also
+has what earlier settings offered.
 """
 
 import asyncio
@@ -26,16 +27,16 @@ from actors.services.web.history.devices import (
     Track,
     changes_of,
     crossings_of,
-    is_known,
     past_of,
     track_of,
 )
 from actors.services.web.history.index import DAY_MS, HistoryIndex, NewReadings, OutputPosition, prepare, transaction
 from actors.services.web.history.thinning import Chart, chart_of
 from actors.services.web.history.timelines import Report, Timeline
+from actors.services.web.history.tracks import Offer, offer_name
 from actors.services.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in, open_output, tables_of
 from actors.services.web.portal.extraction import Extractor
-from actors.services.web.portal.positions import POSITION, Scope, Source
+from actors.services.web.portal.positions import Scope, Source, shows_position
 from actors.services.web.portal.quantities import Quantities
 from actors.services.web.portal.series import Bounds, Crossing
 from actors.services.web.users import Visitor
@@ -114,16 +115,22 @@ class History:
         """
         return self.config.web.positions or ("all" if self.visitor.is_logged_in else "with_quantity")
 
+    @property
+    def offer(self) -> Offer:
+        quantities, states = self.quantities, self.extractor.states
+        name = offer_name(quantities.configured, states, finds=quantities.finds)
+        return Offer(name, self.position_scope, quantities.configured | quantities.seen, states, self.extractor.groups)
+
     def notice_position(self, source: Source) -> bool:
         """Record that a position has come from this kind of reading, and return whether it moves a marker."""
-        if not source:
-            return True
         scope = self.position_scope
+        # Only a station with an offered quantity has a marker to move, unless the map offers POSITION.
+        is_shown = shows_position(scope, with_quantity=source == "with_quantity", is_known=True)
         if scope == "all" and source == "alone":
             self.quantities.add_positions()
-        elif scope == "with_quantity" and self.config.web.positions is None:
+        elif not is_shown and self.config.web.positions is None:
             warn_once(HIDES_POSITIONS % scope)
-        return scope != "with_quantity"
+        return is_shown
 
     # Queries -----------------------------------------------------------------------------------------------------
 
@@ -134,9 +141,9 @@ class History:
 
     async def past(self, quantity: str, seconds: int) -> dict[str, StationPast]:
         """Return what the live map needs of each station's last `seconds`, or nothing if the index is unreadable."""
-        scope = self.position_scope
+        offer = self.offer
         try:
-            return await self._read(lambda index: past_of(index, quantity, seconds * 1000, RECENT_MAX, scope)) or {}
+            return await self._read(lambda index: past_of(index, quantity, seconds * 1000, RECENT_MAX, offer)) or {}
         except sqlite3.Error as error:
             self._warn(f"cannot be read: {error}")
             return {}
@@ -149,15 +156,8 @@ class History:
 
     async def track(self, station: str, days: int, until_ms: int | None = None) -> Track:
         """Return a station's positions and states; see `track_of`. Raises sqlite3.Error."""
-        scope, offered = self.position_scope, self.quantities.configured | self.quantities.seen
-
-        def query(index: HistoryIndex) -> Track:
-            is_hidden = scope == "known_devices" and not is_known(index, station, offered)
-            return track_of(
-                index, station, self.extractor.states, days, until_ms, "with_quantity" if is_hidden else scope
-            )
-
-        return await self._read(query) or Track([], {})
+        offer = self.offer
+        return await self._read(lambda index: track_of(index, station, days, until_ms, offer)) or Track([], {})
 
     async def crossings(
         self, quantity: str, stations: Mapping[str, Bounds], until_s: float, most: int
@@ -265,10 +265,10 @@ class History:
         return any(len(offsets) > STEP_ROWS for offsets in unread.values())
 
     def _indexed_names(self) -> list[str]:
-        """Return the quantities, and names for the positions and the limits' groups, so that a change is indexed."""
+        """Return the quantities, and names for the offer and the limits' groups, so that a change is indexed."""
         groups = [msgspec.json.encode(self.extractor.groups, order="sorted").decode()] if self.extractor.groups else []
         # A quantity is found at its first reading, so it needs no second pass.
-        return [*self.quantities.configured, POSITION, *groups, *[ALL_FOUND] * self.quantities.finds]
+        return [*self.quantities.configured, self.offer.name, *groups, *[ALL_FOUND] * self.quantities.finds]
 
     @property
     def _needed(self) -> frozenset[str]:
@@ -306,8 +306,10 @@ class History:
         """Add the rows that the visitor may see: numbers to `found`, and states, positions and groups to `reports`."""
         times = microseconds_in(table, "time_accepted"), microseconds_in(table, "time_published")
         rows = zip(attributes_in(table, with_content=True), table["publisher"].to_pylist(), *times, strict=True)
-        needed = self._needed
+        needed, finds, offer = self._needed, self.quantities.finds, self.offer.name
         async for attributes, publisher, accepted_us, published_us in in_turns(rows):
+            if finds != self.quantities.finds:  # it has begun between two turns
+                finds, offer = True, self.offer.name
             if needed.isdisjoint(attributes):
                 continue
             if publisher.startswith(PUBLISHER_PREFIX):
@@ -321,7 +323,7 @@ class History:
                 continue
             if (fix := extract.fix) and fix.time_s >= EARLIEST_S:
                 self.notice_position(extract.source)
-                way = Timeline("position", extract.source, station)
+                way = Timeline("position", offer if extract.source == "with_quantity" else extract.source, station)
                 reports[way][round(fix.time_s * 1000)] = fix.latitude, fix.longitude
             for quantity, one in extract.measurements.items():
                 if abs(one.value) > VALUE_MAX or one.time_s < EARLIEST_S:

@@ -9,6 +9,7 @@ import contextlib
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -130,6 +131,7 @@ class HistoryIndex:
 
     def __init__(self, database: sqlite3.Connection, after_ms: int | None = None) -> None:
         self.timelines = timelines.Timelines(database)
+        self._database = database
         self._after_ms = after_ms
         self._execute = database.execute
         self._execute_many = database.executemany
@@ -179,6 +181,16 @@ class HistoryIndex:
     def series(self, station: str, quantity: str) -> int | None:
         return self._integer("select id from series where station = ? and quantity = ?", station, quantity)
 
+    def located_series(self, station: str) -> dict[str, int]:
+        """Return the series of a station in which any reading has had a position, by quantity."""
+        marks = ",".join("?" * len(self._quantities))
+        statement = f"select quantity, id from series where quantity in ({marks}) and station = ? and lat is not null"
+        return dict(self._execute(statement, (*self._quantities, station)).fetchall())
+
+    @cached_property
+    def _quantities(self) -> list[str]:
+        return timelines.distinct_quantities(self._database, "series where")
+
     def newest_ms(self, series: int) -> int:
         return self._integer("select max(time) from reading where series = ?", series) or 0
 
@@ -222,13 +234,15 @@ class HistoryIndex:
         found = []
         stations = self._execute("select id, station, lat, lon from series where quantity = ?", (quantity,))
         for series, station, latitude, longitude in stations.fetchall():
+            # The series' place has no time, so it may be older than the visitor may see.
+            place = (latitude, longitude) if self._after_ms is None else (None, None)
             newest = self.newest_ms(series)
             after = newest - span_ms
             if self.has_all_readings(series, after, newest, most):
                 points = self.readings(series, after, newest)
             else:
                 points = self.hours(series, after, newest - 1) + self.readings(series, newest - 1, newest)
-            found += [Reading(station, quantity, one.value, one.time_ms / 1000, latitude, longitude) for one in points]
+            found += [Reading(station, quantity, one.value, one.time_ms / 1000, *place) for one in points]
         return found
 
     def _points(self, source: str, *span: int) -> list[Point]:

@@ -5,7 +5,7 @@ that is reported every second costs as much to show as its changes. Reports may 
 """
 
 import sqlite3
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from itertools import groupby
 from typing import Any, Final, Literal, NamedTuple
 
@@ -36,7 +36,7 @@ Kind = Literal["state", "position", "groups"]
 
 
 class Timeline(NamedTuple):
-    """The key of a timeline. A position has its `Source` in place of a quantity."""
+    """The key of a timeline. For a position, `quantity` names the kind of reading; see `tracks.py`."""
 
     kind: Kind
     quantity: str
@@ -46,6 +46,13 @@ class Timeline(NamedTuple):
 class Report(NamedTuple):
     time_ms: int
     value: Any
+
+
+class Selection(NamedTuple):
+    """The reports of a timeline for which an SQL condition on the table `report` holds, or all of them."""
+
+    key: Timeline
+    condition: str = ""
 
 
 class Timelines:
@@ -60,8 +67,9 @@ class Timelines:
         Reports expire `keep_ms` before the added ones. Only the changes of a state are kept for ever.
         """
         execute, left_out = self._database.execute, 0
+        sources = self.quantities("position")
         for key, values in reports.items():
-            number = self._id_of(key)
+            number = self.id_of(key)
             if number is None:
                 if (execute("select max(id) from timeline").fetchone()[0] or 0) >= TIMELINES_MAX:
                     left_out += len(values)
@@ -78,8 +86,14 @@ class Timelines:
                 start = min(first, first if newest is None else newest) - keep_ms
                 execute(f"{expired} and time >= ? and not changed", (number, float(last - keep_ms), float(start)))
             else:
-                execute(expired, (number, float(last - keep_ms)))
+                # A station's other timelines of positions may never get another report.
+                others = [self.id_of(key._replace(quantity=one)) for one in sources if key.kind == "position"]
+                for one in {number, *others} - {None}:
+                    execute(expired, (one, float(last - keep_ms)))
         return left_out
+
+    def quantities(self, kind: Kind) -> list[str]:
+        return distinct_quantities(self._database, f"timeline where kind = '{kind}' and")
 
     def stations(self, kind: Kind, quantity: str, most: int = -1) -> list[str]:
         statement = "select station from timeline where kind = ? and quantity = ? limit ?"
@@ -88,6 +102,15 @@ class Timelines:
     def newest(self, key: Timeline, count: int = 1, until_ms: int = 1 << 62) -> list[Report]:
         """Return the last reports up to a time, oldest first."""
         return self._reports("time <= ? order by time desc limit ?", key, until_ms, count)[::-1]
+
+    def newest_of(self, selections: Iterable[Selection], count: int) -> list[Report]:
+        """Merge timelines, and return the last reports, oldest first."""
+        by_time = {
+            report.time_ms: report
+            for key, condition in selections
+            for report in self._reports(f"{condition or 'true'} order by time desc limit ?", key, count)
+        }
+        return sorted(by_time.values())[-count:]
 
     def changes(self, key: Timeline, after_ms: int, until_ms: int, most: int) -> list[Report]:
         """Return the last changes in a range, oldest first. The first entry may be the value at its start."""
@@ -100,24 +123,45 @@ class Timelines:
             found += [report for report in first if report not in found[-1:]]
         return found[::-1]
 
-    def sample(self, keys: Sequence[Timeline], after_ms: int, until_ms: int, most: int) -> list[Report]:
+    def sample(self, selections: Iterable[Selection], after_ms: int, until_ms: int, most: int) -> list[Report]:
         """Merge timelines, and return the changes in a range. More than about `most` are thinned evenly."""
-        numbers = [str(number) for key in keys if (number := self._id_of(key)) is not None]
+        in_range = "time > ? and time <= ?"
+        used = [one for one in selections if self._reports(f"{in_range} limit 1", one.key, after_ms, until_ms)]
+        if not used:
+            return []
         # A value that repeats in its own timeline may differ from the one in between in another.
-        wanted = f"timeline in ({','.join(numbers)}) {'and changed' if len(numbers) == 1 else ''}"
-        statement = f"select time, value from report where {wanted} and time > ? and time <= ? order by time"
-        rows = self._database.execute(statement, (after_ms, until_ms))
+        unconditional = "changed" if len(used) == 1 else "true"
+        parts = [
+            f"select time, value from report where timeline = {self.id_of(key)} and time > ?1 and time <= ?2 "
+            f"and {condition or unconditional}"
+            for key, condition in used
+        ]
+        rows = self._database.execute(f"{' union all '.join(parts)} order by time", (after_ms, until_ms))
         changes = [next(same) for _, same in groupby(rows, lambda row: row[1])]
         return _decoded(changes[: -1 : len(changes) // most + 1] + changes[-1:])
 
-    def _id_of(self, key: Timeline) -> int | None:
+    def id_of(self, key: Timeline) -> int | None:
         statement = "select id from timeline where kind = ? and quantity = ? and station = ?"
         row = self._database.execute(statement, key).fetchone()
         return None if row is None else int(row[0])
 
     def _reports(self, condition: str, key: Timeline, *parameters: int) -> list[Report]:
         statement = f"select time, value from report where timeline = ? and {condition}"
-        return _decoded(self._database.execute(statement, (self._id_of(key), *parameters)))
+        return _decoded(self._database.execute(statement, (self.id_of(key), *parameters)))
+
+
+def distinct_quantities(database: sqlite3.Connection, source: str) -> list[str]:
+    """Return the values of the column `quantity`, with one index search each. `select distinct` reads every station.
+
+    Args:
+        source: A table and the beginning of a `where` clause.
+    """
+    found: list[str] = []
+    (name,) = database.execute(f"select min(quantity) from {source} quantity >= ''").fetchone()
+    while name is not None:
+        found.append(name)
+        (name,) = database.execute(f"select min(quantity) from {source} quantity > ?", (name,)).fetchone()
+    return found
 
 
 def _decoded(rows: Iterable[tuple[int, str]]) -> list[Report]:

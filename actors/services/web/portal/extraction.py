@@ -63,7 +63,7 @@ class Extractor:
                 measurements[quantity] = Measurement(time_s, value, latitude, longitude, state, groups)
         if not measurements and POLLUTANTS.isdisjoint(attributes):
             return Extract(station, measurements, fix, "alone")
-        return Extract(station, measurements, fix, "" if measurements and is_numeric else "other")
+        return Extract(station, measurements, fix, "with_quantity" if measurements and is_numeric else "other")
 
     def _groups_of(self, quantity: str, attributes: Mapping[str, Value]) -> tuple[str, ...]:
         return tuple(

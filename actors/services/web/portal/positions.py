@@ -24,12 +24,24 @@ ARCHIVES_MAX: Final = 100_000
 
 Scope = Literal["with_quantity", "known_devices", "all"]
 """Which positions a visitor sees; see the setting `web.positions`."""
-Source = Literal["", "other", "alone"]
+Source = Literal["with_quantity", "other", "alone"]
 """The kind of reading that had a position.
 
-The empty name is for numbers beside an offered quantity, which are all that `with_quantity` shows. `alone` is a reading
-with nothing else to show, and `other` is the rest.
+`with_quantity` is for numbers beside an offered quantity, `alone` is a reading with nothing else to show, and `other`
+is the rest.
 """
+
+
+def shows_position(scope: Scope, *, with_quantity: bool, is_known: bool) -> bool:
+    """Return whether a visitor sees the position in a reading that it may receive.
+
+    Markers, tracks, the places of alarms and the circles of phones all follow this rule.
+
+    Args:
+        with_quantity: Whether the coordinates are numbers in a reading of a quantity that the map offers today.
+        is_known: Whether the device has sent such a quantity in any reading.
+    """
+    return with_quantity or scope == "all" or (scope == "known_devices" and is_known)
 
 
 def position_in(attributes: Mapping[str, Value], columns: ReadingColumns) -> tuple[float, float] | None:

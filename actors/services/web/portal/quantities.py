@@ -38,6 +38,11 @@ def is_minor(name: str, value: Value, names: Container[str]) -> bool:
     return is_copy or is_huge or value is None or name in CLOCKS or bool(_MINOR.search(name))
 
 
+def _can_be_found(name: str) -> bool:
+    is_short = name.isprintable() and len(name) <= NAME_CHARACTERS
+    return is_short and not (is_minor(name, 0, ()) or is_in_list(name) or name in INTERNAL or name in (CUT, "device"))
+
+
 class Quantities:
     """The configured quantities, and with `finds` also those that `notice` is shown."""
 
@@ -66,15 +71,13 @@ class Quantities:
 
     def notice(self, name: str, attributes: Mapping[str, Value]) -> None:
         """Record that a station has sent a number, unless it measures nothing."""
-        if name in self.configured:
+        is_measured = POLLUTANTS.isdisjoint(attributes) and not is_minor(name, attributes[name], attributes)
+        if is_measured or name in self.configured:
             self.add(name)
-        elif POLLUTANTS.isdisjoint(attributes) and not is_minor(name, attributes[name], attributes):
-            is_short = name.isprintable() and len(name) <= NAME_CHARACTERS
-            if is_short and not (is_in_list(name) or name in INTERNAL or name in (CUT, "device")):
-                self.add(name)
 
     def add(self, name: str) -> None:
-        if not self.finds or name in self.seen:
+        """Offer a quantity, unless only a setting may name it. The history also has those of earlier settings."""
+        if not self.finds or name in self.seen or not (name in self.configured or _can_be_found(name)):
             return
         if name in self.configured or len(self.seen - self.configured) < FOUND_MAX:
             with contextlib.suppress(FilterError):
