@@ -11,6 +11,7 @@
     alarms           lists the times when stations crossed a limit
     conditions       lists the alarms of the cluster's conditions
     zones            their zones, and who may see them
+    whereabouts      whether a visitor sees where an alarm's device is
     push/            sends those alarms to visitors' phones
     coverage         lists the announced sources, and the gaps between them
     history/         each station's past readings, for charts

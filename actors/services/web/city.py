@@ -21,6 +21,7 @@ from actors.services.web.portal.viewers import Portal
 from actors.services.web.site import Site
 from actors.services.web.sockets import VisitorSockets
 from actors.services.web.users import POLL_S, Visitor
+from actors.services.web.whereabouts import Whereabouts
 from actors.services.web.zones import ConditionZones
 from cluster.errors import KittiwakeError
 from cluster.helpers.log_once import warn_once
@@ -58,7 +59,8 @@ class MapView:
         self._sockets = VisitorSockets(site, visitor, portal, self._history, about)
         self._history.filled = self._sockets.feed.history_filled.set
         self._zones: ConditionZones = ConditionZones(site) if first is None else first._zones
-        self._conditions = ConditionAlarms(site, visitor, self._history.quantities, self._zones)
+        self.whereabouts = Whereabouts(self._history, portal.city)
+        self._conditions = ConditionAlarms(site, visitor, self.whereabouts, self._zones)
         charts = ChartRoutes(self._history, self._waiting)
         self.routes: dict[str, Handler] = {
             **self.constant,

@@ -33,6 +33,7 @@ from actors.services.web.portal.alarm_log import (
 )
 from actors.services.web.site import Site
 from actors.services.web.users import Visitor
+from actors.services.web.whereabouts import Whereabouts
 from actors.services.web.zones import ConditionZones, ZoneRule, place_of, values_beside, zone_of
 from cluster.client import Client, Notification, Subscription
 from cluster.conditions.alarms import ENDS, STARTS, alarm_effect, severity_rank, typed_key
@@ -65,14 +66,14 @@ MARGIN_S: Final = 5
 class ConditionAlarms:
     """Follows one visitor's alarms while `run` is running, for `GET /conditions` or for the console.
 
-    `quantities` are those of the map. The console passes None: it gets whole results of all conditions, and no past.
+    `whereabouts` are the map's. The console passes None: it gets whole results of all conditions, and no past.
     """
 
-    def __init__(self, site: Site, visitor: Visitor, quantities: Container[str] | None, zones: ConditionZones) -> None:
+    def __init__(self, site: Site, visitor: Visitor, whereabouts: Whereabouts | None, zones: ConditionZones) -> None:
         self._zones = zones
         self._site = site
         self._visitor = visitor
-        self._quantities = quantities
+        self._whereabouts = whereabouts
         self._columns = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings))
         self._wanted = asyncio.Event()  # set by each request, to wake `_follow`
         self._wanted_s = -math.inf  # the time of the last request
@@ -127,11 +128,7 @@ class ConditionAlarms:
         }
 
     def _located(self, alarm: Alarm, result: AlarmResult) -> Alarm:
-        if (
-            alarm.kind == "when"
-            and result.payload
-            and shows_places(self._site.config.web, self._visitor.is_logged_in, alarm.condition)
-        ):
+        if alarm.kind == "when":
             rule, attributes = self._zones.rules.get(alarm.condition), result.attributes()
             alarm.place = attributes.get(ZONE) or place_of(attributes, rule)
             alarm.values = {name: alarm.values[name] for name in values_beside(alarm.place, rule, alarm.values)}
@@ -202,7 +199,7 @@ class ConditionAlarms:
 
     async def _connect(self) -> None:
         """Follow the results until nobody looks at them. Raises KittiwakeError if some may have been missed."""
-        is_map = self._quantities is not None
+        is_map = self._whereabouts is not None
         names = self._site.config.web.conditions if is_map else None
         if names == []:
             raise FilterError("web.conditions is empty")
@@ -231,7 +228,7 @@ class ConditionAlarms:
     async def _until_renewal(self, client: Client, outdated: asyncio.Event) -> None:
         # After a role change, the console may subscribe before the broker applies the new role, so it renews early.
         age_s = time.monotonic() - self._opened_s
-        is_early = self._quantities is None and age_s < users.USERS_LAG_S
+        is_early = self._whereabouts is None and age_s < users.USERS_LAG_S
         reconnections, until_s = client.reconnections, time.monotonic() + (age_s / 2 if is_early else RENEW_S)
         while not outdated.is_set() and reconnections == client.reconnections and time.monotonic() < until_s:
             self._state = "live" if client.connected else "unavailable"
@@ -265,19 +262,23 @@ class ConditionAlarms:
 
     async def _add(self, notifications: list[Notification], active: ActiveAlarms) -> None:
         async for notification in in_turns(notifications):
-            if (result := self._result(notification)) is not None:
+            if (result := await self._result(notification)) is not None:
                 active.add(result)
                 self._log.add(result)
 
-    def _result(self, one: Notification) -> AlarmResult | None:
+    async def _result(self, one: Notification) -> AlarmResult | None:
         """Convert a notification, or return None if it neither starts nor ends an alarm."""
         result = None if one.what in DISCARDS else result_of(one)
-        if result is None or self._quantities is None:
+        if result is None or self._whereabouts is None:
             return result
-        pair = self._columns.latitude, self._columns.longitude
-        place = {name: value for name in pair if isinstance(value := one.attributes.get(name), int | float)}
-        payload = msgspec.msgpack.encode(place | {ZONE: zone_of(result.attributes())})
-        return for_map(result, one, self._columns, self._quantities)._replace(payload=payload)
+        attributes, place = result.attributes(), {}
+        has_place = shows_places(self._site.config.web, self._visitor.is_logged_in, result.condition)
+        if has_place and await self._whereabouts.shows(attributes):
+            pair = self._columns.latitude, self._columns.longitude
+            numbers = {name: value for name in pair if isinstance(value := attributes.get(name), int | float)}
+            place = numbers | {ZONE: zone_of(attributes)}
+        shown = for_map(result, one, self._columns, self._whereabouts.history.quantities)
+        return shown._replace(payload=msgspec.msgpack.encode(place))
 
 
 def for_map(result: AlarmResult, one: Notification, columns: ReadingColumns, quantities: Container[str]) -> AlarmResult:
@@ -297,7 +298,7 @@ def shows_keys(settings: WebSettings, is_logged_in: bool) -> bool:
 
 
 def shows_places(settings: WebSettings, is_logged_in: bool, condition: str) -> bool:
-    """Return whether a visitor learns the zone or the position of a condition's alarms."""
+    """Return whether a visitor learns the places of a condition's alarms, for the positions that it sees."""
     return is_logged_in or condition in settings.zones
 
 

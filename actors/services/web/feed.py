@@ -14,8 +14,9 @@ from typing import Literal
 import msgspec
 
 from actors.services.web.history import History
+from actors.services.web.portal.extraction import Extract, Extractor
 from actors.services.web.portal.picture import Picture
-from actors.services.web.portal.positions import POSITION
+from actors.services.web.portal.positions import POSITION, shows_position
 from actors.services.web.portal.query import MapQuery
 from actors.services.web.portal.series import HOUR_S, KEPT_HOURS
 from actors.services.web.portal.stations import Stations
@@ -217,7 +218,7 @@ class Feed:
         """Subscribe to all positions, if the visitor may see those from readings without the selected quantity."""
         text = MapQuery(POSITION).filter(self._columns.latitude, self._columns.longitude)
         while True:
-            if self._history.position_scope != "with_quantity":
+            if shows_position(self._history.position_scope, with_quantity=False, is_known=True):
                 try:
                     async with await client.subscribe(text, policy="drop_oldest", initial="valid", wakes=False) as one:
                         await one.take()  # only waits for the subscription to fail
@@ -237,10 +238,7 @@ class Feed:
 
     def _handle(self, notification: Notification) -> None:
         publisher, accepted_s = (notification.publisher, notification.instance), notification.time
-        attributes = notification.attributes
-        if (content := notification._sent) and content.about:  # the SDK hides the mark of a will or a side topic
-            attributes = {**attributes, **content_attributes(Content(about=content.about), sys.maxsize)}
-        if (found := self._history.extractor.extract(attributes, accepted_s)) is None:
+        if (found := extract_from(notification, self._history.extractor)) is None:
             return
         for quantity, measurement in found.measurements.items():
             if quantity in self._portal.city:
@@ -284,3 +282,10 @@ class Feed:
         if text != self._last_warning:
             self._last_warning = text
             log.warning("%s", text)
+
+
+def extract_from(notification: Notification, extractor: Extractor) -> Extract | None:
+    attributes = notification.attributes
+    if (content := notification._sent) and content.about:  # the SDK hides the mark of a will or a side topic
+        attributes = {**attributes, **content_attributes(Content(about=content.about), sys.maxsize)}
+    return extractor.extract(attributes, notification.time)

@@ -208,6 +208,13 @@ class _Visitors:
             response.headers["Cache-Control"] = "no-store"
         return response
 
+    def running_view(self, visitor: Visitor) -> MapView | None:
+        """Return a visitor's view, or None for a user who is not looking at the map."""
+        if not visitor.is_logged_in:
+            return self.public
+        own = self._views.get((visitor.user, visitor.guest))
+        return None if own is None else own.view
+
     async def _disconnect_at_change(self, request: web.Request, view_id: str, own: _UserView) -> None:
         """Close a request's connection as soon as its session ends or its permission changes."""
         while True:

@@ -27,18 +27,19 @@ from actors.services.web.history.devices import (
     Track,
     changes_of,
     crossings_of,
+    fixes_of,
     past_of,
     track_of,
 )
 from actors.services.web.history.index import DAY_MS, HistoryIndex, NewReadings, OutputPosition, prepare, transaction
 from actors.services.web.history.thinning import Chart, chart_of
 from actors.services.web.history.timelines import Report, Timeline
-from actors.services.web.history.tracks import Offer, offer_name
+from actors.services.web.history.tracks import Offer, Tracks, offer_name
 from actors.services.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in, open_output, tables_of
 from actors.services.web.portal.extraction import Extractor
 from actors.services.web.portal.positions import Scope, Source, shows_position
 from actors.services.web.portal.quantities import Quantities
-from actors.services.web.portal.series import Bounds, Crossing
+from actors.services.web.portal.series import Bounds, Crossing, Measurement
 from actors.services.web.users import Visitor
 from cluster.config import Config
 from cluster.errors import KittiwakeError
@@ -142,11 +143,17 @@ class History:
     async def past(self, quantity: str, seconds: int) -> dict[str, StationPast]:
         """Return what the live map needs of each station's last `seconds`, or nothing if the index is unreadable."""
         offer = self.offer
-        try:
-            return await self._read(lambda index: past_of(index, quantity, seconds * 1000, RECENT_MAX, offer)) or {}
-        except sqlite3.Error as error:
-            self._warn(f"cannot be read: {error}")
-            return {}
+        return await self._try_read(lambda index: past_of(index, quantity, seconds * 1000, RECENT_MAX, offer)) or {}
+
+    async def is_known(self, station: str) -> bool:
+        """Return whether a station has sent an offered quantity, or False if the index is unreadable."""
+        offer = self.offer
+        return bool(await self._try_read(lambda index: Tracks(index, offer).is_known(station)))
+
+    async def fixes(self, station: str) -> list[Measurement]:
+        """Return the last few visible positions of a station, or nothing if the index is unreadable."""
+        offer = self.offer
+        return await self._try_read(lambda index: fixes_of(index, Tracks(index, offer), station)) or []
 
     async def changes(self, station: str, quantity: str, days: int, until_ms: int | None = None) -> list[Report]:
         """Return the changes of a boolean or text state; see `changes_of`. Raises sqlite3.Error."""
@@ -175,6 +182,13 @@ class History:
         """Return whether an index for the visitor's permission has been started."""
         permission = await self.permission()
         return permission is not None and self._path(permission).exists()
+
+    async def _try_read[T](self, query: Callable[[HistoryIndex], T]) -> T | None:
+        try:
+            return await self._read(query)
+        except sqlite3.Error as error:
+            self._warn(f"cannot be read: {error}")
+            return None
 
     async def _read[T](self, query: Callable[[HistoryIndex], T]) -> T | None:
         permission = await self.permission()

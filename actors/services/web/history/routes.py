@@ -18,7 +18,7 @@ from actors.services.web.history.timelines import Report
 from actors.services.web.portal.quantities import Quantities
 from actors.services.web.site import Site
 from actors.services.web.users import Visitor
-from cluster.readings.limits import load_limits
+from cluster.readings.limits import Limits, load_limits
 
 WAITING_MAX, WAITING_PER_ADDRESS = 200, 20
 """Maximum requests waiting for the index, in total and per address. Further requests get status 503."""
@@ -42,11 +42,12 @@ class ChartRequest(TrackRequest, frozen=True, kw_only=True):
     quantity: str
 
 
-def history_of(site: Site, visitor: Visitor) -> History:
+def history_of(site: Site, visitor: Visitor, limits: Limits | None = None) -> History:
+    """Return a visitor's history. A caller that needs many passes `limits`, the loaded file of `web.limits`."""
     config = site.config
     if not site.local:  # without the users file, we cannot know what visitors may see
         config = msgspec.structs.replace(config, output=msgspec.structs.replace(config.output, path=None))
-    limits = load_limits(config.web.limits)
+    limits = limits or load_limits(config.web.limits)
     named = config.web.quantities or [limit.quantity for limit in limits.limits]
     return History(config, Quantities(named, finds=site.finds_quantities.is_set), visitor, limits)
 

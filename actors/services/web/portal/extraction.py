@@ -1,6 +1,6 @@
 """Extracts what the map shows from a publication. The live map and the history both use it, so that they agree."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from actors.services.web.portal.positions import Source, TrackerClocks, fix_time_s, position_in
@@ -10,7 +10,7 @@ from cluster.language.geo import is_position
 from cluster.language.normal import Value
 from cluster.payloads.device_messages import READING, message_kind
 from cluster.readings.limits import Limits, label_of
-from cluster.readings.reading import ReadingColumns, readings_of, station_name
+from cluster.readings.reading import Reading, ReadingColumns, readings_of, station_name
 
 STATE_CHARACTERS = 64
 """A longer text state is shortened, and ends with an ellipsis."""
@@ -27,7 +27,7 @@ class Extract(NamedTuple):
 
 class Extractor:
     def __init__(self, columns: ReadingColumns, quantities: Quantities, limits: Limits) -> None:
-        self._columns = columns
+        self.columns = columns
         self._quantities = quantities
         self._clocks = TrackerClocks(columns)
         names = (columns.station, columns.quantity, columns.time, columns.latitude, columns.longitude)
@@ -41,18 +41,16 @@ class Extractor:
 
     def extract(self, attributes: Mapping[str, Value], accepted_s: float) -> Extract | None:
         """Return a publication's offered quantities and its position, or None if it is no reading of a station."""
-        columns = self._columns
+        columns = self.columns
         if (station := station_name(attributes.get(columns.station))) is None or message_kind(attributes) != READING:
             return None
         time_s, place = self._clocks.time_s(station, attributes, accepted_s), position_in(attributes, columns)
         fix = place and Measurement.of_fix(fix_time_s(time_s, accepted_s), *place)
-        is_numeric = is_position(attributes.get(columns.latitude), attributes.get(columns.longitude))
+        is_numeric = self._has_numeric_position(attributes)
         latitude, longitude = place if place and is_numeric else (None, None)
         measurements = {}
-        states = {name: value for name in self.states if isinstance(value := attributes.get(name), bool | str)}
-        # With a number in their place, states are selected by the rules for readings.
-        numbers = {**attributes, **dict.fromkeys(states, 0)} if states else attributes
-        for _, quantity, value, *_ in readings_of(numbers, columns, accepted_s):
+        states = self._states_in(attributes)
+        for _, quantity, value, *_ in self._readings_in(attributes, states, accepted_s):
             if self._quantities.finds and quantity not in self._quantities.seen:
                 self._quantities.notice(quantity, attributes)
             if quantity in self._quantities:
@@ -64,6 +62,27 @@ class Extractor:
         if not measurements and POLLUTANTS.isdisjoint(attributes):
             return Extract(station, measurements, fix, "alone")
         return Extract(station, measurements, fix, "with_quantity" if measurements and is_numeric else "other")
+
+    def has_quantity(self, attributes: Mapping[str, Value]) -> bool:
+        """Return whether there is an offered quantity among the attributes. Unlike `extract`, this finds no new one."""
+        readings = self._readings_in(attributes, self._states_in(attributes), 0)
+        return any(one.quantity in self._quantities for one in readings)
+
+    def has_text_position(self, attributes: Mapping[str, Value]) -> bool:
+        return position_in(attributes, self.columns) is not None and not self._has_numeric_position(attributes)
+
+    def _has_numeric_position(self, attributes: Mapping[str, Value]) -> bool:
+        return is_position(attributes.get(self.columns.latitude), attributes.get(self.columns.longitude))
+
+    def _states_in(self, attributes: Mapping[str, Value]) -> dict[str, bool | str]:
+        return {name: value for name in self.states if isinstance(value := attributes.get(name), bool | str)}
+
+    def _readings_in(
+        self, attributes: Mapping[str, Value], states: Collection[str], accepted_s: float
+    ) -> list[Reading]:
+        # With a number in their place, states are selected by the rules for readings.
+        numbers = {**attributes, **dict.fromkeys(states, 0)} if states else attributes
+        return readings_of(numbers, self.columns, accepted_s)
 
     def _groups_of(self, quantity: str, attributes: Mapping[str, Value]) -> tuple[str, ...]:
         return tuple(

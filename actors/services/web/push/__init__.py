@@ -6,6 +6,7 @@ outbox     delivers each alarm to each phone, with retries
 allowance  limits floods, so that the most severe alarms still pass
 services   distinguishes a push service's failures from a phone's, and pauses a host that throttles
 audience   decides which phones get an alarm, and words their messages
+places     finds where an alarm is on the map of a phone's owner
 records    stores the phones, and the alarms that they have yet to get
 listing    lists and deletes phones for the command line
 protocol   encrypts, signs and posts one message

@@ -1,10 +1,10 @@
 """Decides which phones get an alarm, and words their messages. A phone learns only what its owner's map shows."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import cache
 from itertools import accumulate
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -12,13 +12,14 @@ from actors.services.web.about import About
 from actors.services.web.conditions import for_map, result_of, shows_keys, shows_places
 from actors.services.web.files import FOLDER
 from actors.services.web.portal.alarm_log import AlarmResult
+from actors.services.web.push.places import AlarmPlaces
 from actors.services.web.push.records import Owner, Phone, PushedAlarm
 from actors.services.web.users import MAP_CLIENT
 from actors.services.web.zones import ConditionZones, place_of, values_beside
 from cluster.client import Notification
 from cluster.conditions.alarms import KEY_CHARACTERS
 from cluster.config import WebSettings
-from cluster.language.geo import is_position, metres_between
+from cluster.language.geo import metres_between
 from cluster.messages import HTTP_LISTENER
 from cluster.readings.reading import ReadingColumns
 from cluster.users.gate import Gate, LoggedIn, LoginRefused
@@ -32,8 +33,11 @@ TAGS_MAX: Final = 100
 
 
 class Audience:
-    def __init__(self, settings: WebSettings, about: About, gate: Gate, zones: ConditionZones) -> None:
+    def __init__(
+        self, settings: WebSettings, about: About, gate: Gate, zones: ConditionZones, places: AlarmPlaces
+    ) -> None:
         self.zones = zones
+        self._places = places
         self._settings = settings
         self._gate = gate
         self._quantities = about.quantities
@@ -73,24 +77,23 @@ class Audience:
     def is_removed(self, owner: Owner) -> bool:
         return self._gate.has_removed(owner.user, owner.identity)
 
-    def selector(self, start: AlarmResult, notification: Notification) -> Callable[[Phone], bool]:
+    def selector(self, start: AlarmResult, notification: Notification) -> Callable[[Phone], Awaitable[bool]]:
         """Return a test of whether a phone has chosen this alarm and may see it."""
         may_see = cache(lambda owner: self.may_see(owner, start._replace(payload=notification._payload)))
-        lat, lon = (notification.attributes.get(name) for name in (self._columns.latitude, self._columns.longitude))
-        # Only a station's position is on the map. A few circles would reveal any other, so it must not count.
-        position: Any = (lat, lon) if start.station and is_position(lat, lon) else None
+        # Only a station's position is on the map.
+        locate = None if start.station is None else self._places.locator(start.station, notification.attributes)
 
-        def selects(phone: Phone) -> bool:
+        async def selects(phone: Phone) -> bool:
             station, circle = phone.choice.station, phone.choice.circle
             if (station is not None and station[:KEY_CHARACTERS] != start.station) or not may_see(phone.owner):
                 return False
-            if circle is None or position is None:
-                return True
+            if circle is None or locate is None or (position := await locate(phone.owner)) is None:
+                return True  # an alarm without a visible position reaches every circle, which reveals nothing
             return metres_between(circle.lat, circle.lon, *position) <= circle.metres
 
         return selects
 
-    def message(self, phone: Phone, alarms: list[PushedAlarm]) -> dict[str, object]:
+    async def message(self, phone: Phone, alarms: list[PushedAlarm]) -> dict[str, object]:
         """Return the message that describes one alarm, or counts several and names the first.
 
         Without alarms, the message confirms that notifications work, or asks an owner whose login is revoked to log in.
@@ -115,7 +118,10 @@ class Audience:
         rule = self.zones.rules.get(start.condition)
         is_shown = shows_places(self._settings, bool(phone.owner.user), start.condition)
         place = place_of(start.attributes(), rule) if is_shown and start.what == "entered" else None
-        values = dict(start.values)
+        if place is not None and not await self._places.shows(phone.owner, start):
+            place = None
+        # The alarm may have been stored under other settings.
+        values = {name: value for name, value in start.values if name in self._quantities}
         names = values_beside(place, rule, values)
         body = " · ".join(f"{words.get(f'quantity.{name}', name)} {values[name]:g}" for name in names)
         if alarms[0].is_regraded:

@@ -262,12 +262,13 @@ class PushOutbox(Destination):
         is_same = active is not None and (active.occurrence, active.severity) == (start.occurrence, start.severity)
         if is_regraded if was_regraded else is_start and is_same:
             return False  # the message would repeat the former one
-        selects = self.audience.selector(start, result) if is_start else lambda _: False
+        selects = self.audience.selector(start, result) if is_start else None
         # A phone that shows the former message, or has yet to get it, needs the one that replaces it.
         needs_update = (WAITING, SENT) if active else (WAITING,)
         chosen = []
         async for recipient in in_turns(list(self._recipients.values())):
-            if selects(recipient.phone) or (former and former.state_of(recipient.phone) in needs_update):
+            has_former = former is not None and former.state_of(recipient.phone) in needs_update
+            if has_former or (selects is not None and await selects(recipient.phone)):
                 chosen.append(recipient)
         # Nothing is awaited from here until the new record has replaced the former one.
         present = ((one.phone, self._recipients.get(one.phone.address.endpoint)) for one in chosen)
@@ -370,7 +371,7 @@ class PushOutbox(Destination):
         """Send the message about some alarms, and return the delay before the following attempt."""
         phone = recipient.phone
         try:
-            await self.sender.post(phone.address, self.audience.message(phone, alarms))
+            await self.sender.post(phone.address, await self.audience.message(phone, alarms))
         except DestinationGoneError:
             self.delete(phone.address.endpoint)
             return 0.0

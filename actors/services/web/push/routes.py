@@ -50,7 +50,8 @@ class _Registration(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def install(app: web.Application, site: Site, settings: WebPush) -> None:
-    runner = app[PUSH] = PushRunner(site, settings, app[VISITORS].about, app[VISITORS].users)
+    visitors = app[VISITORS]
+    runner = app[PUSH] = PushRunner(site, settings, visitors.about, visitors.users, visitors.running_view)
     routes = _Routes(site, runner)
 
     async def running(_: web.Application) -> AsyncIterator[None]:
@@ -160,7 +161,7 @@ class _Routes:
         if not self._tests.take(phone.owner.user):
             raise RefusedError("too many requests; try again in a minute", code="limit")
         try:
-            await outbox.sender.post(address, outbox.audience.message(phone, []))
+            await outbox.sender.post(address, await outbox.audience.message(phone, []))
         finally:
             self._tests.release(phone.owner.user)
 

@@ -9,6 +9,7 @@ import contextlib
 import logging
 import secrets
 import time
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -21,14 +22,16 @@ from actors.services.sinks.alarms import AlarmSource
 from actors.services.sinks.consumer import MAX_DELIVER, Consumer, Progress
 from actors.services.sinks.muting import MutingDestination
 from actors.services.web.about import About
+from actors.services.web.city import MapView
 from actors.services.web.conditions import results_filter
 from actors.services.web.console.alarms.records import RecordStore
 from actors.services.web.push.audience import Audience
 from actors.services.web.push.outbox import PushOutbox
+from actors.services.web.push.places import AlarmPlaces
 from actors.services.web.push.protocol import PushSender
 from actors.services.web.push.records import PushRecords
 from actors.services.web.site import Site
-from actors.services.web.users import KnownUsers
+from actors.services.web.users import KnownUsers, Visitor
 from actors.services.web.zones import ConditionZones
 from cluster.client import Client
 from cluster.config.sinks import SESSION_VARIABLE, Sink
@@ -45,12 +48,20 @@ log = logging.getLogger("kittiwake")
 
 
 class PushRunner:
-    def __init__(self, site: Site, settings: WebPush, about: About, users: KnownUsers) -> None:
+    def __init__(
+        self,
+        site: Site,
+        settings: WebPush,
+        about: About,
+        users: KnownUsers,
+        view_of: Callable[[Visitor], MapView | None],
+    ) -> None:
         self.outbox: PushOutbox | None = None
         """None while this server does not send."""
         self._site, self._config, self._settings = site, site.config, settings
         self._about = about
         self._users = users
+        self._view_of = view_of
         self._progress = Progress()  # counts the messages to the phones
         self._consumer_progress = Progress()  # counts the results read from the session
         self._last_healthy_s = time.monotonic()
@@ -117,9 +128,11 @@ class PushRunner:
         # An alarm that a mute has held back lacks the hidden attribute that grants access by key. When the mute ends,
         # the alarm must therefore be read again from its retained message.
         source.expect_missing_ends()
+        reader = internal_client(config, f"push-places-{secrets.token_hex(4)}")
+        places = AlarmPlaces(self._site, self._users, self._view_of, reader)
         try:
-            async with asyncio.TaskGroup() as tasks:
-                audience = Audience(config.web, self._about, gate, ConditionZones(self._site))
+            async with reader, asyncio.TaskGroup() as tasks:
+                audience = Audience(config.web, self._about, gate, ConditionZones(self._site), places)
                 outbox = PushOutbox(records, audience, sender, self._progress, tasks)
                 muting = MutingDestination(PUSH_CLIENT_ID, outbox, source, self._record_failure, ignores_mutes=False)
                 await muting.load()
@@ -140,6 +153,7 @@ class PushRunner:
                     self._last_healthy_s = time.monotonic()
         finally:
             self.outbox = None
+            places.close()
             await sender.close()
 
     async def _follow_users(self, outbox: PushOutbox) -> None:

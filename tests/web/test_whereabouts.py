@@ -1,0 +1,137 @@
+"""An alarm reveals no position that the visitor's map hides, and a phone's circle uses the place on that map."""
+
+import contextlib
+
+import pytest
+
+from actors.services.web import zones
+from actors.services.web.push import outbox, places, runner
+from tests.support.sinks import FAST_RETRY_S
+from tests.support.waiting import until
+from tests.support.web.push import PushService, push_settings, register
+from tests.web.fleet_site import ROLES, WARM, fleet_of, json_when, truck
+from tests.web.support import STORED, asking, stations_become
+
+pytestmark = pytest.mark.full
+
+HERE, THERE = {"lat": 48, "lon": 11}, {"lat": 49.3, "lon": 11}
+FAST = "speed is number then when speed > 90 per customer, truck"
+AWAY = "exists lat then when not near(lat, lon, 10, 10, 300) per customer, truck"
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch):
+    monkeypatch.setattr(runner, "TICK_S", 0.05)
+    monkeypatch.setattr(outbox, "RETRY_S", FAST_RETRY_S)
+    monkeypatch.setattr(places, "WAIT_LIMIT_S", 60)
+    monkeypatch.setattr(zones, "FRESH_S", 0)
+
+
+def sent(name, **attributes):
+    return {"truck": name, "customer": name.split("-")[0], **attributes}
+
+
+async def add_phones(fleet, service, user=None):
+    """Register the phones `here` and `there`, each with a circle of 2 km."""
+    http = await fleet.visitor(user)
+    await json_when(http, "/push", lambda found: "key" in found)
+    for name, centre in (("here", HERE), ("there", THERE)):
+        assert await register(http, service, name, user, circle=centre | {"metres": 2000}) == 200
+    return http
+
+
+@contextlib.asynccontextmanager
+async def phones(folder, sections=(), user=None, **web):
+    async with PushService() as service, fleet_of(folder, sections, push=push_settings(service), **web) as fleet:
+        await fleet.boss.define("warm", WARM)
+        await fleet.boss.define("fast", FAST)
+        yield fleet, service, await add_phones(fleet, service, user)
+
+
+async def reached(fleet, service, reading, title):
+    """Publish a reading that raises an alarm, and return the phones that get the alarm."""
+    customer = reading["customer"]
+    last = f"last: {customer}-9"  # has no position, so it reaches every circle, and does so after the alarm
+    await fleet.boss.define("last", "exists last then when last > 0 per customer, truck", severity="info")
+    await fleet.boss.publish(reading)
+    await until(lambda: any(title in service.shown(name) for name in ("here", "there")))
+    await fleet.boss.publish(sent(f"{customer}-9", last=1))
+    await until(lambda: all(last in service.shown(name) for name in ("here", "there")))
+    return [name for name in ("here", "there") if title in service.shown(name)]
+
+
+@pytest.mark.parametrize(
+    ("user", "scope", "expected"),
+    [
+        (None, None, ["here", "there"]),
+        (None, "known_devices", ["here", "there"]),
+        (None, "all", ["here"]),
+        ("acme", None, ["here"]),
+        ("acme", "with_quantity", ["here", "there"]),
+    ],
+)
+async def test_circles_do_not_locate_a_device_that_the_map_hides(tmp_path, user, scope, expected):
+    name = f"{user or 'city'}-1"
+    async with phones(tmp_path, user=user, positions=scope) as (fleet, service, _):
+        assert await reached(fleet, service, sent(name, speed=99, **HERE), f"fast: {name}") == expected
+
+
+@pytest.mark.parametrize(("scope", "expected"), [(None, ["there"]), ("known_devices", ["here"])])
+async def test_a_hidden_position_of_a_known_device_yields_to_its_marker(tmp_path, scope, expected):
+    async with phones(tmp_path, positions=scope) as (fleet, service, _):
+        await fleet.boss.publish(sent("city-1", temp=4, **THERE), valid_for=600)
+        assert await reached(fleet, service, sent("city-1", speed=99, **HERE), "fast: city-1") == expected
+
+
+@pytest.mark.parametrize("user", [None, "acme"])
+@pytest.mark.parametrize("known_from", ["history", "retained message", "open page"])
+async def test_an_alarm_without_coordinates_is_at_its_stations_marker(tmp_path, user, known_from):
+    name = f"{user or 'city'}-1"
+    placed, foreign = sent(name, temp=4, **HERE), sent(name, temp=4, **THERE) | {"customer": "bolt"}
+    async with phones(tmp_path, STORED if known_from == "history" else (), user) as (fleet, service, http):
+        if known_from == "open page":
+            websocket = await asking(http, "temp")
+            await stations_become(websocket, set())
+            await fleet.boss.publish_many([placed, foreign])
+            await stations_become(websocket, {name})
+        elif known_from == "history":
+            await fleet.boss.publish_many([placed, foreign])
+            # Each permission has its own index. A user's own request would open its view, so it stays away.
+            watcher = await fleet.visitor("boss") if user else http
+            await json_when(watcher, f"/track?station={name}", lambda one: one["positions"])
+        else:
+            for key, one in enumerate((placed, foreign)):
+                await fleet.boss.publish(one, valid_for=600, key=str(key))
+        assert await reached(fleet, service, sent(name, temp=9), f"warm: {name}") == ["here"]
+
+
+async def test_access_to_a_condition_by_name_does_not_put_its_devices_on_the_public_map(tmp_path, monkeypatch):
+    monkeypatch.setitem(ROLES, "public", {"receive": 'customer == "city" or condition in ("warm", "last")'})
+    async with phones(tmp_path) as (fleet, service, _):
+        assert await reached(fleet, service, sent("acme-1", temp=9, **HERE), "warm: acme-1") == ["here", "there"]
+
+
+@pytest.mark.parametrize(("scope", "place"), [(None, None), ("all", "48.00000, 11.00000")])
+async def test_an_alarm_names_no_place_of_a_hidden_device(tmp_path, scope, place):
+    async with phones(tmp_path, zones=["away"], positions=scope) as (fleet, service, http):
+        await fleet.boss.define("away", AWAY)
+        await fleet.boss.publish_many([sent("city-1", **HERE), sent("city-2", temp=4, **HERE)])
+        expected = {"city-1": place, "city-2": "48.00000, 11.00000"}
+        found = await json_when(http, "/conditions", lambda found: len(found["active"]) == 2)
+        assert {one["station"]: one["place"] for one in found["active"]} == expected
+        await until(lambda: len(service.messages["here"]) == 2)
+        assert {one["station"]: one["body"] or None for one in service.messages["here"]} == expected
+
+
+async def test_a_waiting_message_has_only_todays_quantities(tmp_path):
+    async with PushService() as service:
+        async with fleet_of(tmp_path, push=push_settings(service), quantities=["temp", "code"]) as fleet:
+            await fleet.boss.define("warm", WARM)
+            await add_phones(fleet, service)
+            service.statuses["here"], attempts = 503, len(service.requests)
+            await fleet.boss.publish(truck("city-1", 9, code=4711, **HERE))
+            await until(lambda: len(service.requests) > attempts + 2)
+        service.statuses.clear()
+        async with fleet_of(tmp_path, push=push_settings(service), quantities=["temp"]):
+            await until(lambda: service.messages["here"])
+            assert service.messages["here"][0]["body"] == "temp 9"
