@@ -92,7 +92,8 @@ def test_the_image_has_what_the_manifests_assume():
         path.partition("/")[0] for path in (*wheel["hooks"]["custom"]["packages"], *wheel["force-include"])
     } <= copied
     assert set(re.search(r'"\.\[(.*?)\]"', text)[1].split(",")) <= set(PROJECT["project"]["optional-dependencies"])
-    assert f"ray=={RAY['rayVersion']}" in PROJECT["tool"]["uv"]["constraint-dependencies"]
+    pins = [one.partition(";")[0] for one in PROJECT["tool"]["uv"]["constraint-dependencies"]]
+    assert f"ray=={RAY['rayVersion']}" in pins
     assert WORKER["image"] == JOB["image"] == f"registry.example/kittiwake:{PROJECT['project']['version']}"
 
 

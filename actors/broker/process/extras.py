@@ -5,7 +5,7 @@ import sys
 from cluster.errors import install_hint
 
 RAY_PYTHON = (3, 14)
-"""The newest Python for which the extra `broker` installs Ray."""
+"""The only Python for which the extra `broker` installs Ray."""
 _BROKER = "cryptography ray numpy llvmlite msgpack sortedcontainers yaml uvloop websockets pyarrow prometheus_client"
 EXTRA_OF = {
     **dict.fromkeys(_BROKER.split(), "broker"),
@@ -23,8 +23,10 @@ EXTRA_OF = {
 def missing_extra(subject: str, extra: str, module: str | None) -> str:
     """Return the message that a command or a setting needs an extra, because a module is not installed."""
     if module is not None and module.partition(".")[0] == "ray" and sys.version_info[:2] > RAY_PYTHON:
+        wanted, running = "{}.{}".format(*RAY_PYTHON), "{}.{}".format(*sys.version_info)
         return (
-            f"{subject} needs Ray, which is not available for this Python: install the extra `{extra}` with Python "
-            f"3.11 to 3.{RAY_PYTHON[1]}, or run a broker without Ray with `kittiwake edge`"
+            f"{subject} needs Ray, which has no build for Python {running}. Get Python {wanted} with "
+            f"`pip install uv && uv venv --seed --python {wanted} FOLDER`, activate that environment, and "
+            f"{install_hint(extra)}. `kittiwake edge` runs a broker without Ray"
         )
     return f"{subject} needs the extra `{extra}`, and {module} is not installed: {install_hint(extra)}"
