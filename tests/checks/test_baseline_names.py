@@ -61,9 +61,9 @@ def names(docs):
 def unannounced(former, current, changelog):
     """Return the removed names that the changelog lacks. A removed command, section or class covers its parts."""
     removed = former - current
-    announced = removed & set(re.findall(r"`(?:kittiwake[ ._])?([^`]+)`", changelog))
-    prefixes = tuple(name + separator for name in announced for separator in " .(")
-    return sorted(name for name in removed - announced if not name.startswith(prefixes))
+    announced = set(re.findall(r"`(?:kittiwake[ ._])?([^`]+)`", changelog))
+    parents = tuple(name + separator for name in removed for separator in " .(")
+    return sorted(name for name in removed - announced if not name.startswith(parents))
 
 
 def test_every_name_of_the_baseline_exists_or_is_in_the_changelog(tmp_path):
