@@ -166,7 +166,7 @@ class MqttDevices(Settings, frozen=True):
     decimal: The file's decimal mark, if the file is ambiguous.
     latitude, longitude: The column with this coordinate, if its name is not a usual one such as `lat` or `Longitude`.
     Both may name one column that holds `lat,lon`.
-    encoding: The file's encoding, such as `cp1250`. null means UTF-8.
+    encoding: The table's character encoding, such as `cp1250`. null means UTF-8.
     rows: Each device's attributes, by identifier. They are read from `file` if one is given.
     """
 

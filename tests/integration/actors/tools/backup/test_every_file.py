@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import zipfile
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -47,6 +48,14 @@ def test_the_file_of_each_setting_is_added(tmp_path, path):
         assert archive.namelist() == ["files/named"]
     is_s3 = path[-1] == "credentials_file"  # a restored cluster has its output and lake in its own folder
     assert json.loads(text) == nested(path, None if is_s3 else "files/named")
+
+
+def test_a_file_that_is_not_utf_8_is_backed_up_as_it_is(tmp_path):
+    (users := tmp_path / "users.yaml").write_bytes("# Plzeň\nusers: {}\n".encode("cp1250"))
+    archive, notes = Mock(), []
+    ReferencedFiles(archive, notes).add_users(users)
+    archive.add.assert_called_once_with("users.yaml", [users.read_bytes()])
+    assert notes == [f"{users}:1: not UTF-8 text; save the file as UTF-8; the backup has the file as it is"]
 
 
 def test_every_setting_that_is_described_as_a_file_has_that_type():
