@@ -31,7 +31,7 @@ TESTS = {
         "tests/integration/actors/services/sinks/test_text.py",
         "tests/integration/actors/services/sinks/test_webhook.py",
         "tests/integration/actors/broker/monitoring/test_exporter.py",
-        "tests/integration/metrics/test_dashboard_drawing.py",
+        "tests/unit/bench/test_scaling.py",
         "tests/integration/output/store/test_s3.py",
         "tests/unit/autoscaler/test_cron.py",
         "tests/unit/commands/test_cli.py",

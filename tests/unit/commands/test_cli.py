@@ -235,6 +235,7 @@ def test_the_zsh_script_starts_the_completion_system() -> None:
 
 
 HEAVY = {
+    "psutil",
     *("ray", "numpy", "numba", "llvmlite", "pyarrow", "pandas", "pyspark", "matplotlib", "yaml", "uvloop"),
     *("prometheus_client", "deltalake", "sortedcontainers", "msgpack", "asyncio", "ssl"),
 }
