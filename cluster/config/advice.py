@@ -6,6 +6,7 @@ from typing import Annotated, Any, Literal, NamedTuple, Union, get_args, get_ori
 
 import msgspec
 
+from cluster.helpers.duration import DURATION
 from cluster.helpers.units import Unit, unit_of
 
 PATTERNS = {
@@ -22,7 +23,7 @@ PATTERNS = {
     r"^https?://[A-Za-z0-9*.:-]+/?\Z": "an HTTP URL without a path, such as https://city.example",
     r"^https?://(\{s\}\.)?[A-Za-z0-9.:-]+/\S+\Z": "a URL template, such as https://tiles.example/{z}/{x}/{y}.png",
     r"^[^\x00]+\Z": "an attribute's name of up to 256 characters, such as temp",
-    r"^(none|all|[0-9]{1,9}[smhdw])$": "none, all, or a duration with one unit, such as 7d",
+    rf"^(none|all|{DURATION})$": "none, all, or a duration such as 7d",
 }
 """What to write for each regular expression in the settings."""
 

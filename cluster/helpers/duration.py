@@ -1,4 +1,7 @@
-"""Parse durations such as `90`, `"90s"`, `"1h"`, `"1h 30m"` or a `timedelta`."""
+"""Parse durations such as `90`, `"90s"`, `"1h"`, `"1h 30m"`, `"1:30"` or a `timedelta`.
+
+This is the one syntax of durations. A grammar that contains durations finds them with the patterns here.
+"""
 
 import math
 import re
@@ -8,7 +11,17 @@ Duration = float | str | timedelta
 """A number of seconds, a string with units, or a timedelta."""
 
 UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "min": 60.0, "h": 3600.0, "d": 86_400.0, "w": 604_800.0}
-_PART = re.compile(r"\s*(\d+(?:\.\d+)?)\s*(ms|min|[smhdw])")
+_NUMBER = r"[0-9]++(?:\.[0-9]++)?"
+_UNIT = "|".join(sorted(UNITS, key=len, reverse=True))
+
+WORD = rf"(?:{_NUMBER}(?:{_UNIT}))+"
+"""Matches a duration without spaces, such as `1h30m`."""
+PART = rf"{_NUMBER}\s*+(?:{_UNIT})"
+"""Matches one number with its unit."""
+DURATION = rf"(?:[0-9]++:)?[0-9]++:[0-5][0-9](?:\.[0-9]++)?|{PART}(?:\s*+{PART})*"
+"""Matches any duration but a plain number: MM:SS, HH:MM:SS, or numbers with units."""
+_DURATION = re.compile(DURATION)
+_PART = re.compile(rf"({_NUMBER})\s*+({_UNIT})")
 
 
 def seconds_of(duration: Duration, name: str) -> float:
@@ -22,12 +35,10 @@ def seconds_of(duration: Duration, name: str) -> float:
     if not isinstance(duration, str):
         return duration
     text = duration.strip()
-    seconds, at = 0.0, 0
-    while found := _PART.match(text, at):
-        seconds += float(found[1]) * UNITS[found[2]]
-        at = found.end()
-    if at and at == len(text):
-        return seconds
+    if _DURATION.fullmatch(text):
+        if ":" in text:
+            return sum(float(field) * 60.0**place for place, field in enumerate(reversed(text.split(":"))))
+        return sum(float(number) * UNITS[unit] for number, unit in _PART.findall(text))
     try:
         bare = float(text)
     except ValueError:

@@ -3,11 +3,8 @@
 import re
 from typing import Final, NamedTuple
 
-from cluster.helpers.duration import seconds_of
+from cluster.helpers.duration import DURATION, seconds_of
 
-CLOCK: Final = r"(?:(\d+):)?(\d+):([0-5]\d(?:\.\d+)?)"
-"""Matches MM:SS or HH:MM:SS."""
-DURATION: Final = rf"{CLOCK}|\d+(\.\d+)?\s*(ms|min|[smhdw])(\s*\d+(\.\d+)?\s*(ms|min|[smhdw]))*"
 _DURATIONS: Final = ("30s", "2h", "10ms")
 
 
@@ -30,8 +27,7 @@ class Unit(NamedTuple):
             return round(float(found[1]) * factor)
         if self is FRACTION:
             return float(f"{found[1]}e-2")  # 99.9 / 100 would differ from 0.999
-        seconds = int(found[1] or 0) * 3600 + int(found[2]) * 60 + float(found[3]) if found[2] else seconds_of(text, "")
-        amount = round(float(seconds) * self.per_second, 6 if self is MILLISECONDS else 9)
+        amount = round(seconds_of(text, "") * self.per_second, 6 if self is MILLISECONDS else 9)
         return int(amount) if amount.is_integer() else amount
 
 

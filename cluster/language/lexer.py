@@ -13,7 +13,7 @@ import re
 from typing import Final
 
 from cluster.errors import FilterError
-from cluster.helpers.duration import UNITS
+from cluster.helpers.duration import WORD as DURATION_WORD
 from cluster.language.limits import FilterLimits, counted_bytes
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar, attribute_name
 from cluster.language.variables import CONTEXT_NAME
@@ -33,7 +33,6 @@ _IDENTIFIER = r"[A-Za-z_][A-Za-z0-9_]*+(?:\.[A-Za-z_][A-Za-z0-9_]*+)*"
 _INDICES = r"\.\*(?:\.(?:\*|[A-Za-z0-9_]+))*"
 PLAIN_NAME = re.compile(_IDENTIFIER)
 PLAIN_PATH = re.compile(_IDENTIFIER + _INDICES)
-TIME_UNIT = "|".join(sorted(UNITS, key=len, reverse=True))
 
 _TOKEN = re.compile(
     rf"""
@@ -45,7 +44,7 @@ _TOKEN = re.compile(
     | '([^']*+(?:''[^']*+)*+)'                                                      # 5 raw string
     | `([^`]*+(?:``[^`]*+)*+)`                                                      # 6 quoted name
     | (\${CONTEXT_NAME.pattern})                                                    # 7 name in the context
-    | ((?:[0-9]+(?:\.[0-9]+)?(?:{TIME_UNIT}))+)(?![A-Za-z0-9_.])                    # 8 time
+    | ({DURATION_WORD})(?![A-Za-z0-9_.])                                            # 8 time
     | (.)                                                                           # 9 anything else
     )""",
     re.VERBOSE | re.DOTALL,

@@ -12,7 +12,7 @@ from datetime import UTC, date, datetime, timedelta
 from typing import NamedTuple, TypedDict
 
 from cluster.errors import FilterError
-from cluster.helpers.duration import Duration, seconds_of
+from cluster.helpers.duration import PART, Duration, seconds_of
 from cluster.helpers.timestamps import iso_text
 from cluster.language.values import warn_naive
 
@@ -26,8 +26,7 @@ NOW = "now"
 DURATION_S_MAX = 3650 * 86_400
 
 _UNIX_SECONDS = re.compile(r"\d{9,10}(?:\.\d+)?")  # until the year 2286, so that milliseconds are refused
-_DURATION = r"\d++(?:\.\d++)?\s*+(?:ms|min|[smhdw])"
-_MOMENT = rf"""(?:now|{_DURATION}(?:\s*+{_DURATION}){{0,5}}|\d{{4}}-[\w:.+-]++|"[^"\\]*+"|'[^']*+')(?![\w.])"""
+_MOMENT = rf"""(?:now|{PART}(?:\s*+{PART}){{0,5}}|\d{{4}}-[\w:.+-]++|"[^"\\]*+"|'[^']*+')(?![\w.])"""
 _CLAUSE = re.compile(
     r""""(?:[^"\\]|\\.)*+"?|'[^']*+'?|`[^`]*+`?"""  # quoted text, which is skipped
     rf"|(?<![\w.$])(?P<word>since|warm)\s++(?P<since>{_MOMENT})"
@@ -120,6 +119,8 @@ def time_us(moment: str, now_us: int, name: str = "since") -> int:
         if _is_iso(moment):
             given = datetime.fromisoformat(moment)
             return round((given if given.tzinfo else given.replace(tzinfo=UTC)).timestamp() * 1e6)
+        if ":" in moment:
+            raise ValueError("08:00 may as well be a time of day")
         seconds = seconds_of(moment, name)
     except ValueError, OverflowError:
         raise ValueError(
@@ -168,6 +169,6 @@ def _canonical_moment(written: str, name: str, position: int | None = None) -> s
             return iso_text(moment_us)
     except (ValueError, OverflowError) as error:
         raise FilterError(str(error), position=position) from None
-    if moment == NOW or re.fullmatch(_DURATION, moment):
+    if moment == NOW or re.fullmatch(PART, moment):
         return moment
     return f"{-moment_us / 1e6:f}".rstrip("0").rstrip(".") + "s"

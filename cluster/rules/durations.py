@@ -1,21 +1,17 @@
 """Reads and writes the durations in a rule, such as `10m` or `1h30m`."""
 
-import re
-
-from cluster.helpers.duration import UNITS
-from cluster.language.lexer import TIME_UNIT
+from cluster.helpers.duration import UNITS, seconds_of
 
 SECOND = 1_000_000
 """One second in microseconds. Rules use integer microseconds so that times compare exactly."""
 
-_LONGEST = 1e12
-"""Numbers in a duration are capped at this value, which still exceeds every limit."""
-_TIME_PART = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({TIME_UNIT})")
+_LONGEST_S = 1e12
+"""A duration is capped at this value, which still exceeds every limit."""
 
 
 def microseconds(text: str) -> int:
     """Convert a duration such as `1h30m` to microseconds."""
-    return sum(round(min(float(number), _LONGEST) * UNITS[unit] * SECOND) for number, unit in _TIME_PART.findall(text))
+    return round(min(seconds_of(text, "a duration"), _LONGEST_S) * SECOND)
 
 
 def time_text(microseconds: int) -> str:

@@ -86,8 +86,11 @@ class ExpressionParser(Parser[ConditionNode]):
     def duration(self, what: str) -> int:
         """Parse a duration into microseconds. A bare number means seconds. `what` names the option in errors."""
         kind, value, position = self.tokens[self.at]
-        if self.accept("time"):
-            return checked_duration(what, microseconds(str(value)), position)
+        first = self.at
+        while self.accept("time"):  # `1h 30m` is two tokens
+            pass
+        if words := [str(word) for _, word, _ in self.tokens[first : self.at]]:
+            return checked_duration(what, microseconds(" ".join(words)), position)
         if kind != "literal" or isinstance(value, str | bool):
             raise self.error(f"{what} needs a time, such as 90 (seconds), 10m or 1h", found=True)
         self.at += 1

@@ -24,6 +24,7 @@ from msgspec import Meta
 from cluster.config import Places, Settings, settings_from
 from cluster.config.documents import ERRORS_SHOWN, problem_at
 from cluster.errors import ConfigError, FilterError
+from cluster.helpers.duration import DURATION
 from cluster.helpers.text_files import EncodingError, read_text
 from cluster.helpers.yaml_lines import Lines
 from cluster.language.inputs import lists_in
@@ -36,6 +37,7 @@ from cluster.users.names import NAME, NAME_RULE, user_name_error
 from cluster.users.secrets import parse_secret
 from cluster.users.tokens import Tokens, TokenValidator
 
+_PAST_PATTERN = rf"^(none|all|{DURATION})$"
 FILE_BYTES: Final = 16 << 20
 ATTRIBUTE_BYTES: Final = 256
 LISTED: Final = "-"
@@ -129,7 +131,7 @@ class Role(Settings, frozen=True, omit_defaults=True):
     limits: Limits = Limits()
     define: Literal["none", "own", "all"] = "none"
     carry: bool = False
-    past: Annotated[str, msgspec.Meta(pattern=r"^(none|all|[0-9]{1,9}[smhdw])$")] = "none"
+    past: Annotated[str, msgspec.Meta(pattern=_PAST_PATTERN)] = "none"
     interest: Literal["none", "wanted", "filter"] = "wanted"
     acknowledge: bool = False
     persistent_policy: Literal["drop_oldest", "block"] | None = None

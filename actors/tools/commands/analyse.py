@@ -16,7 +16,6 @@ import click
 from actors.broker.process.extras import missing_extra
 from actors.broker.process.streams import guard_streams
 from actors.tools.commands.analyse_options import (
-    Duration,
     columns_of,
     follow_options,
     input_of,
@@ -26,6 +25,7 @@ from actors.tools.commands.analyse_options import (
     reading_options,
     subscriptions_in,
 )
+from actors.tools.commands.duration import WholeSeconds
 from actors.tools.commands.failures import CommandFailure, Interrupted
 from actors.tools.commands.running import stop_signals
 from cluster.helpers.quantities import plural
@@ -54,7 +54,11 @@ transitions_option = click.option(
     help="Output of `kittiwake transitions --json`, used to group view changes into named operations.",
 )
 margin_option = click.option(
-    "--margin", type=Duration(), default="10s", show_default=True, help="Time to include before and after a transition."
+    "--margin",
+    type=WholeSeconds(),
+    default="10s",
+    show_default=True,
+    help="Time to include before and after a transition.",
 )
 
 
@@ -77,7 +81,11 @@ def analyse() -> None:
 @input_options
 @reading_options
 @click.option(
-    "--interval", type=Duration(), default="1h", show_default=True, help="Expected time between readings, for coverage."
+    "--interval",
+    type=WholeSeconds(),
+    default="1h",
+    show_default=True,
+    help="Expected time between readings, for coverage.",
 )
 def series(interval: int, **given: Any) -> None:
     """Aggregate the readings of each station and quantity by hour (series_hours) and by day (series_days).
@@ -111,8 +119,8 @@ def exceedances(limits_path: str | None, **given: Any) -> None:
 @follow_options
 @reading_options
 @click.option("--k", type=click.IntRange(min=1), default=10, show_default=True, help="Readings per window.")
-@click.option("--window", type=Duration(), default="1d", show_default=True, help="Window length.")
-@click.option("--slide", type=Duration(), default="1h", show_default=True, help="Time between window starts.")
+@click.option("--window", type=WholeSeconds(), default="1d", show_default=True, help="Window length.")
+@click.option("--slide", type=WholeSeconds(), default="1h", show_default=True, help="Time between window starts.")
 def topk(k: int, window: int, slide: int, **given: Any) -> None:
     """Find the k highest readings of each quantity in each sliding window."""
     _run("topk", given, k=k, window_s=window, slide_s=slide)

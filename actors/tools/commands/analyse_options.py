@@ -6,6 +6,7 @@ from typing import IO, TYPE_CHECKING, Any
 import click
 
 from actors.broker.monitoring.status_text import change_of
+from actors.tools.commands.duration import WholeSeconds
 from actors.tools.commands.failures import CommandFailure
 from actors.tools.commands.filter_argument import expand_area_files
 from actors.tools.commands.options import cluster_option, options
@@ -15,25 +16,6 @@ from cluster.messages.documents import OperationStatus
 if TYPE_CHECKING:
     from cluster.spark.jobs.readings import ReadingColumns
     from cluster.spark.jobs.running import Input
-
-
-UNITS_S = {"s": 1, "min": 60, "h": 3_600, "d": 86_400}
-
-
-class Duration(click.ParamType):  # type: ignore[type-arg]
-    """Click type for a whole number with a time unit: `30s`, `15min`, `1h`, `2d`."""
-
-    name = "duration"
-
-    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        if isinstance(value, int):
-            return value
-        text = str(value).strip()
-        digits = text.rstrip("dhimns")
-        unit = UNITS_S.get(text[len(digits) :])
-        if unit is None or not (digits.isascii() and digits.isdigit()) or not int(digits):
-            self.fail(f"{text!r} is not a positive duration such as 30s, 15min, 1h or 2d", param, ctx)
-        return int(digits) * unit
 
 
 input_options = options(
@@ -72,13 +54,17 @@ follow_options = options(
     click.option("--follow", is_flag=True, help="Keep processing new rows until Ctrl-C."),
     click.option("--until-caught-up", is_flag=True, help="Like --follow, but stop after the existing rows."),
     click.option(
-        "--trigger", type=Duration(), default="2s", show_default=True, help="Time between the starts of batches."
+        "--trigger", type=WholeSeconds(), default="2s", show_default=True, help="Time between the starts of batches."
     ),
     click.option(
         "--batch-rows", type=click.IntRange(min=1), default=500_000, show_default=True, help="Maximum batch size."
     ),
     click.option(
-        "--watermark", type=Duration(), default="2h", show_default=True, help="Maximum lateness of a reading's time."
+        "--watermark",
+        type=WholeSeconds(),
+        default="2h",
+        show_default=True,
+        help="Maximum lateness of a reading's time.",
     ),
 )
 
@@ -113,7 +99,7 @@ reading_options = options(
     click.option(
         "--ahead",
         "ahead_s",
-        type=Duration(),
+        type=WholeSeconds(),
         default="1h",
         show_default=True,
         help="How far a reading's time may be ahead of its acceptance time before it counts as a clock error.",

@@ -5,6 +5,7 @@ from typing import Any
 
 import click
 
+from actors.tools.commands.duration import DurationType
 from actors.tools.commands.failures import Interrupted
 from actors.tools.commands.operations import describe_drain
 from actors.tools.commands.options import cluster_option, json_option
@@ -19,8 +20,8 @@ from actors.tools.commands.scale import ask
 @click.option(
     "--timeout",
     "timeout_s",
-    type=click.FloatRange(0, min_open=True),
-    metavar="SECONDS",
+    type=DurationType(least=0.001),
+    metavar="DURATION",
     help="Stop waiting after this time. The drain continues. Default: no limit.",
 )
 @json_option

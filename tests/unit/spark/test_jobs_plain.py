@@ -22,7 +22,8 @@ from py4j.protocol import Py4JNetworkError
 import cluster.spark
 from actors.cli import main
 from actors.tools.commands import analyse
-from actors.tools.commands.analyse_options import Duration, noun_of, operations_in, subscriptions_in
+from actors.tools.commands.analyse_options import noun_of, operations_in, subscriptions_in
+from actors.tools.commands.duration import WholeSeconds
 from actors.tools.commands.failures import CommandFailure, Interrupted
 from cluster.errors import ConfigError, SparkError
 from cluster.output.disk import LocalDisk
@@ -151,17 +152,20 @@ def test_options_that_do_not_go_together(options: JobOptions, said: str) -> None
         options.check()
 
 
-@pytest.mark.parametrize(("text", "seconds"), [("30s", 30), ("15min", 900), ("1h", 3600), ("2d", 172_800)])
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("30s", 30), ("15min", 900), ("1h", 3600), ("2d", 172_800), ("10m", 600), ("1.1h", 3960), ("5", 5)],
+)
 def test_durations(text: str, seconds: int) -> None:
-    assert Duration().convert(text, None, None) == seconds
+    assert WholeSeconds().convert(text, None, None) == seconds
 
 
 @pytest.mark.full(after=3)
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["topk", "--window", "5"], "'5' is not a positive duration"),
-        (["topk", "--window", "0s"], "'0s' is not a positive duration"),
+        (["topk", "--window", "1500ms"], "1500ms is not a whole number of seconds"),
+        (["topk", "--window", "0s"], "0s is not a duration of 1 s or more"),
         (["topk", "--follow", "--until-caught-up"], "exclude each other"),
         (["series", "--follow"], "No such option"),
         (["series", "--format", "parquet", "--filter", "no2 > 1"], "--filter needs"),
