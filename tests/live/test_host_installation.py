@@ -159,7 +159,7 @@ def test_a_sink_the_pipeline_and_a_streaming_job(crowded, receiver):
         wait_for(lambda: loaded() == [1], lambda: str(status()))
         wait_for(lambda: receiver.bodies, lambda: str(status()))
     assert b"no2" in receiver.bodies[0]
-    crowded.printed(["kittiwake", "analyse", "store", "--input=log", "--to=stored", "--until-caught-up", "--memory=1g"])
+    crowded.printed(["kittiwake", "analyse", "delay", "--input=log", "--to=stored", "--until-caught-up", "--memory=1g"])
     assert list(crowded.work.glob("stored/**/*.parquet"))
 
 
