@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import inspect
 import json
 import math
 from collections import defaultdict
@@ -145,6 +146,6 @@ async def eventually(read):
     async with deadline():
         while True:
             with contextlib.suppress(KittiwakeError, psycopg.OperationalError, psycopg.errors.UndefinedTable):
-                if found := await (read() if asyncio.iscoroutinefunction(read) else asyncio.to_thread(read)):
+                if found := await (read() if inspect.iscoroutinefunction(read) else asyncio.to_thread(read)):
                     return found
             await asyncio.sleep(0.1)
