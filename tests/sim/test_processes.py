@@ -21,7 +21,7 @@ def test_a_slow_durable_program_loses_nothing():
 
 def test_arrivals_are_checked_while_an_unread_stream_overflows(monkeypatch):
     monkeypatch.setattr("cluster.client.core.delivery.KEPT_WINDOWS", 1)  # very few seeds fill the usual buffer
-    world = world_of(984783045, "processes_durable")
+    world = world_of(984783112, "processes_durable")
     world.run()
     assert any(one.protocol.delivery.dropped["unread"] for one in world.programs.all)
 
