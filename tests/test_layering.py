@@ -350,6 +350,14 @@ def test_modules_find_each_other_also_in_a_wheel() -> None:
     }
 
 
+@pytest.mark.full
+def test_no_module_takes_an_unreadable_path_for_a_missing_one() -> None:
+    """`cluster.helpers.files.exists` raises where `Path.exists` returns False."""
+    of_a_path = re.compile(r"(?<!\])(?<!await history)\.exists\(\)")  # not that of a filter or a history
+    callers = {name for name, path in MODULES.items() if of_a_path.search(path.read_text(encoding="utf-8"))}
+    assert callers == {"actors.broker.startup.ray_worker"}  # it runs before it can import Kittiwake
+
+
 def test_only_actors_import_ray() -> None:
     assert [name for name, target in all_imports() if is_part(target, "ray") and not is_part(name, "actors")] == []
 

@@ -15,6 +15,23 @@ Stamp = tuple[int, int, int] | None
 """A file's modification time in ns, size and inode, or None if it is missing."""
 
 
+def exists(path: Path) -> bool:
+    """Return whether a file or folder is there. Raises OSError if that cannot be known.
+
+    `Path.exists` returns False for every error. A broker would then take a users file in a folder that it may not
+    enter for absent, and admit everybody.
+    """
+    try:
+        path.stat()
+    except ValueError:  # no file has such a name
+        return False
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+            raise
+        return False
+    return True
+
+
 def identity_of(path: Path) -> tuple[int, int] | None:
     """Return the device and inode of a file or folder, or None if it cannot be found."""
     try:
@@ -45,7 +62,7 @@ def replace_file(
     draft = path.with_name(f".{path.name}.{os.urandom(4).hex()}.new")  # unique, as not every writer holds a lock
     try:
         with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-            if keeps_owner and (owner := (path if path.exists() else path.parent).stat()).st_uid != os.geteuid():
+            if keeps_owner and (owner := (path if exists(path) else path.parent).stat()).st_uid != os.geteuid():
                 os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
             file.write(data)
             if durable:

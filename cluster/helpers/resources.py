@@ -9,6 +9,8 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+from cluster.helpers.files import exists
+
 PROC = Path("/proc")
 _UNKNOWN = (OSError, ValueError, LookupError)
 """What a missing file raises, and `max` in place of a number."""
@@ -24,7 +26,7 @@ def usable_cores() -> tuple[float, int | None]:
     cores, used_us = float(len(affinity() or ()) or os.cpu_count() or 1), None
     for name, folder in _groups(PROC, "cpu").items():
         with suppress(*_UNKNOWN):
-            is_v2 = (folder / "cpu.max").exists()
+            is_v2 = exists(folder / "cpu.max")
             files = ["cpu.max"] if is_v2 else ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
             quota, period = (int(word) for file in files for word in (folder / file).read_bytes().split())
             if 0 < quota < cores * period:

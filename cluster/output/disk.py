@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 from urllib.parse import unquote
 
-from cluster.helpers.files import replace_file, sync_file, sync_folder
+from cluster.helpers.files import exists, replace_file, sync_file, sync_folder
 
 if TYPE_CHECKING:
     from cluster.output.remote_disk import RemoteDisk
@@ -133,7 +133,7 @@ class LocalDisk:
         except FileNotFoundError:
             self._make(full.parent)
             file = _LocalFile(full, flags, self.syncing)
-        if (self.root / GROUP_MARK).exists():
+        if exists(self.root / GROUP_MARK):
             for one in (Path(path), *Path(path).parents):
                 _let_group_read(self.root / one, True)
         return file
@@ -144,7 +144,7 @@ class LocalDisk:
         if readable:
             self._make(self.root)
             mark.touch()
-        elif not mark.exists():
+        elif not exists(mark):
             return
         for one in (self.root, *self.root.rglob("*")):
             _let_group_read(one, readable)
@@ -154,7 +154,7 @@ class LocalDisk:
     def _make(self, folder: Path) -> None:
         """Create a folder and its parents durably, by syncing the parent of each new folder."""
         missing = [folder]
-        while not missing[-1].parent.exists():
+        while not exists(missing[-1].parent):
             missing.append(missing[-1].parent)
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         for made in missing:

@@ -4,6 +4,7 @@ import io
 import sys
 from pathlib import Path
 
+from cluster.helpers.files import exists
 from cluster.readings.contents import STDIN
 from cluster.readings.json_lines import JsonLinesFile
 from cluster.readings.madrid import MadridYear
@@ -26,7 +27,7 @@ def open_readings(path: str | Path, format: str | None = None, table: TableOptio
             Iteration raises it for invalid bytes after the first 8 MiB.
     """
     path = Path(path)
-    if str(path) != STDIN and not path.exists():
+    if str(path) != STDIN and not exists(path):
         raise ReadingsError(f"{path}: no such file or folder")
     if format is None:
         format = _guess(path)

@@ -32,6 +32,7 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 
+from cluster.helpers.files import exists
 from cluster.readings.contents import LINE_BYTES_MAX, Contents, lines_of
 from cluster.readings.source import (
     DAMAGED,
@@ -115,7 +116,7 @@ class MadridYear:
 
     def __init__(self, path: str | Path, encoding: str | None = None) -> None:
         path = Path(path)
-        if not path.exists():
+        if not exists(path):
             raise ReadingsError(f"{path}: no such file or folder")
         self._folder = path if path.is_dir() else path.parent
         self._encoding = encoding

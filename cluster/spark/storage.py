@@ -20,7 +20,7 @@ from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.types import StructType
 
 from cluster.errors import SparkError
-from cluster.helpers.files import sync_file, sync_folder
+from cluster.helpers.files import exists, sync_file, sync_folder
 from cluster.output.disk import Disk, LocalDisk
 from cluster.output.remote_disk import RemoteDisk
 from cluster.output.s3 import S3Disk
@@ -154,7 +154,7 @@ class SparkStorage:
 
     def _download(self, path: str) -> None:
         copy = self._copy(path)
-        if copy.exists():  # neither segments nor a table's files ever change
+        if exists(copy):  # neither segments nor a table's files ever change
             return
         copy.parent.mkdir(parents=True, exist_ok=True)
         draft = copy.with_name("_draft")
@@ -209,7 +209,7 @@ def _listed(system: pafs.FileSystem, root: str, folder: str) -> list[WrittenFile
 def _synced(root: Path, folder: str) -> list[WrittenFile]:
     """Flush the files that Spark has written, and delete Hadoop's checksum files, which no vacuum would."""
     root = root.resolve()
-    if not (root / folder).is_dir():
+    if not exists(root / folder):
         raise SparkError(f"{root}: Spark wrote to another machine's folder; all its machines must share this one")
     for checksum in (root / folder).rglob(".*.crc"):
         checksum.unlink()

@@ -22,6 +22,7 @@ from cluster.client.credentials import Password
 from cluster.client.tls import TlsError, refused
 from cluster.config import Config, TlsFiles
 from cluster.errors import ConfigError, KittiwakeError
+from cluster.helpers.files import exists
 from cluster.helpers.loopback import is_loopback
 from cluster.helpers.text_files import read_text
 from cluster.helpers.tls import client_context
@@ -57,7 +58,7 @@ def has_users(config: Config) -> bool:
 def has_secret(config: Config) -> bool:
     if _is_secret_in_store(config):
         return cached_document(config, WEB_SECRET) is not None
-    return secret_file(config).exists()
+    return exists(secret_file(config))
 
 
 def read_secret(config: Config) -> str:

@@ -21,6 +21,7 @@ from actors.broker.startup.run_files import read_run_file
 from cluster.config import Config, MqttPayload
 from cluster.coordinator.start_gate import SINKS, UPLINK
 from cluster.errors import ConfigError, KittiwakeError
+from cluster.helpers.files import exists
 from cluster.language.printer import text_of
 from cluster.language.tree import member_of
 from cluster.metrics.series import Series
@@ -108,7 +109,7 @@ class LocalUplink:
         """
         config, settings, upstream = self.config, self.settings, self.settings.upstream
         if upstream is None:
-            if (config.directory / OUTBOX_FILE).exists():
+            if exists(config.directory / OUTBOX_FILE):
                 report(
                     f"there is no upstream: the readings in {config.directory / OUTBOX_FILE} wait until there is one"
                 )

@@ -16,6 +16,8 @@ import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+from cluster.helpers.files import exists
+
 SOCKET_TABLE = Path("/proc/net/unix")
 LOCK_ATTEMPTS, LOCK_PAUSE_S = 500, 0.01
 
@@ -78,7 +80,7 @@ async def port_lock(port: int) -> AsyncIterator[None]:
 
 
 def _bound(name: str) -> socket.socket:
-    if not SOCKET_TABLE.exists():
+    if not exists(SOCKET_TABLE):
         raise OSError(errno.ENOTSUP, "client_port.shared needs Linux")
     marker = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     try:

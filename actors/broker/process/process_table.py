@@ -13,7 +13,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-HAS_PROC = Path("/proc/self/stat").exists()
+from cluster.helpers.files import exists
+
+HAS_PROC = exists(Path("/proc/self/stat"))
 
 _START_TIME = 19  # its position in the result of `_stat`
 

@@ -42,7 +42,7 @@ from cluster.config import Config, load_config
 from cluster.config.pipeline import aggregate_name
 from cluster.config.sections import DATA_FILE
 from cluster.errors import ConfigError, KittiwakeError
-from cluster.helpers.files import replace_file
+from cluster.helpers.files import exists, replace_file
 
 if TYPE_CHECKING:
     from cluster.output.disk import Disk
@@ -125,7 +125,7 @@ def take_data(config: Config, path: str | None, *, fresh: bool = False) -> None:
             log.warning("cluster %r continues with the data of %r in %s", config.name, former.name, config.directory)
         if local != former:
             replace_file(config.directory / OWNER_FILE, msgspec.json.encode(local))
-    if fresh and (config.store.url is not None or (config.directory / DATA_FILE).exists()):
+    if fresh and (config.store.url is not None or exists(config.directory / DATA_FILE)):
         erased = "the durable sessions and their queues, retained messages, and conditions and sizes set at run time"
         log.warning("--fresh, run by %s, erases %s: %s", account(), describe_cluster(config), erased)
 
@@ -194,7 +194,7 @@ def describe_cluster(config: Config) -> str:
 def _local_owner(config: Config, file: str | None) -> Owner:
     """Return the record that the data directory has once the cluster runs in it."""
     directory, former = config.directory, recorded_owner(config.directory)
-    inode = directory.stat().st_ino if directory.exists() else 0
+    inode = directory.stat().st_ino if exists(directory) else 0
     named = file and os.path.realpath(
         load_config(file, guarded=False, reads_areas=False, checks_location=False).directory
     )

@@ -14,6 +14,8 @@ import shutil
 import tempfile
 from pathlib import Path
 
+from cluster.helpers.files import exists
+
 PREFIX = "kittiwake-ray-"
 RAY, SESSION = "ray", "session"
 """The subfolder for Ray, which opens it to all users, and the name of the session in it. Ray's own name is long."""
@@ -43,7 +45,7 @@ class RayFolder:
 
     def close(self, *, keep: bool) -> None:
         """Release the folder, and delete it unless its logs are to be kept."""
-        if not keep or not (self.path / RAY).exists():
+        if not keep or not exists(self.path / RAY):
             shutil.rmtree(self.path, ignore_errors=True)
         os.close(self._descriptor)
 

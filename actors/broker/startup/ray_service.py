@@ -25,6 +25,7 @@ from actors.broker.process.process_table import exit_text
 from actors.broker.startup.local_ray import observing_nodes, without_dashboard
 from actors.broker.startup.services import notify_ready
 from actors.broker.startup.worker_logs import WorkerLogs
+from cluster.helpers.files import exists
 from cluster.helpers.loopback import is_loopback
 
 FAILURES = 3
@@ -43,7 +44,7 @@ class Tables:
 
     def prepare(self) -> None:
         """Create the folder. After too many failures, rename the existing one first."""
-        if self._failures.exists() and self._failures.stat().st_size >= FAILURES:
+        if exists(self._failures) and self._failures.stat().st_size >= FAILURES:
             if aside := set_aside(self.path, "damaged"):
                 _log(
                     f"Ray's head failed {FAILURES} times with its tables; they are now in {aside}, and it starts empty"
@@ -61,7 +62,7 @@ class Tables:
 
 def set_aside(folder: Path, suffix: str) -> Path | None:
     """Rename a folder if it exists, replacing the one that was set aside before, and return its new path."""
-    if not folder.exists():
+    if not exists(folder):
         return None
     aside = folder.with_suffix(f".{suffix}")
     shutil.rmtree(aside, ignore_errors=True)

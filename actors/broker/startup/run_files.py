@@ -23,7 +23,7 @@ from cluster.config import Config, config_from, load_config
 from cluster.config.removed import without_removed
 from cluster.config.sections import DATA_FILE
 from cluster.errors import ConfigError, KittiwakeError
-from cluster.helpers.files import replace_file
+from cluster.helpers.files import exists, replace_file
 
 log = logging.getLogger("kittiwake")
 RUN_FILE = "run.json"
@@ -173,7 +173,7 @@ def _is_copy(run: RunFile, directory: Path) -> bool:
         if recorded.is_absolute() and not recorded.samefile(directory):
             original = _read(recorded)
             # After a move, a reload writes `run.json` to the former path again.
-            is_moved = (directory / DATA_FILE).exists() and not (recorded / DATA_FILE).exists()
+            is_moved = exists(directory / DATA_FILE) and not exists(recorded / DATA_FILE)
             return (original.pid, original.started) == (run.pid, run.started) and not is_moved
     return False
 
@@ -183,7 +183,7 @@ def listed_directories() -> list[Path]:
     paths = {run_path(load_config(None)).absolute()}  # also if its link could not be written
     with contextlib.suppress(OSError):
         for link in links().iterdir():
-            if link.exists():
+            if exists(link):
                 paths.add(link.readlink())
             else:
                 link.unlink(missing_ok=True)

@@ -38,7 +38,7 @@ from actors.broker.storage.database import (
 )
 from actors.broker.storage.full_disk import is_disk_full
 from cluster.health.verdict import RECOVERED
-from cluster.helpers.files import sync_file, sync_folder
+from cluster.helpers.files import exists, sync_file, sync_folder
 
 WATCH_S, RETRY_S = 1.0, 30.0  # the interval of `watch`, and the longest delay after a failed repair
 RECORD_NS = 10_000_000
@@ -67,7 +67,7 @@ class CheckedDatabase:
         self._wal_path = f"{path}-wal"
         self._closed = threading.Event()
         with store_errors(path):
-            if self._rebuilt.exists():
+            if exists(self._rebuilt):
                 self._swap_in_rebuilt(f"{path.name} was damaged, and a crash interrupted its repair; data may be lost")
             self._open(is_sealed=self._repair_at_start())
         threading.Thread(target=_watch, args=(weakref.ref(self), self._closed), name=path.name, daemon=True).start()
@@ -78,10 +78,10 @@ class CheckedDatabase:
         record = read_record(path)
         # Without a usable record, start with a random identity. It is never 0, which stands for an unknown one.
         self._record = record if record and record.position else CommitRecord(1 + secrets.randbits(62), 0)
-        size = path.stat().st_size if path.exists() else 0
+        size = path.stat().st_size if exists(path) else 0
         if size < HEADER_BYTES and (size or record):  # even an unreadable record was created after its database
             # SQLite would take it for a new database, and delete its log.
-            self._rebuild(None, record, "it is empty or torn" if path.exists() else "it is missing")
+            self._rebuild(None, record, "it is empty or torn" if exists(path) else "it is missing")
             return True
         is_writable = True
         if size:
@@ -225,7 +225,7 @@ class CheckedDatabase:
 
     def _current_stamps(self) -> list[tuple[int, int, tuple[int, int] | None]]:
         """Return the time, size and inode of the file and its log. Any error but a missing file is raised."""
-        stats = (one.stat() if one.exists() else None for one in (self._path, Path(self._wal_path)))
+        stats = (one.stat() if exists(one) else None for one in (self._path, Path(self._wal_path)))
         # With the device, because a file system's snapshot has the same inode numbers.
         return [(one.st_mtime_ns, one.st_size, (one.st_dev, one.st_ino)) if one else (0, 0, None) for one in stats]
 

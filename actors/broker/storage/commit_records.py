@@ -12,7 +12,7 @@ import zlib
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster.helpers.files import sync_folder
+from cluster.helpers.files import exists, sync_folder
 
 FOLDER = "commits"
 _FIELDS = struct.Struct("<QQ")
@@ -53,7 +53,7 @@ def read_record(path: Path) -> CommitRecord | None:
 def open_record(path: Path) -> int:
     """Return a descriptor for overwriting a file's record in place, which needs no free space. Raises OSError."""
     record = record_path(path)
-    if not record.exists():
+    if not exists(record):
         record.parent.mkdir(mode=0o700, exist_ok=True)
         record.touch(0o600)
         for one in (record, record.parent):

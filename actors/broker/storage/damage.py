@@ -21,7 +21,7 @@ from actors.broker.storage.commit_records import (
     recorded_files,
 )
 from cluster.health.verdict import OUTBOX_RECENT_S, Fault, damage_fault
-from cluster.helpers.files import stamp_of, sync_folder
+from cluster.helpers.files import exists, stamp_of, sync_folder
 
 _MARK = ".damaged-"
 _PLAIN_FILES = {
@@ -39,7 +39,7 @@ log = logging.getLogger("kittiwake")
 def _start_report(directory: Path, name: str, text: str) -> Path:
     """Log and store a report's text, and return the report's unused path."""
     paths = (directory / f"{name}{_MARK}{number}" for number in itertools.count(1))  # a clock may repeat its times
-    report = next(one for one in paths if not one.exists() and not Path(f"{one}-wal").exists())
+    report = next(one for one in paths if not exists(one) and not exists(Path(f"{one}-wal")))
     log.error("%s; see %s", text, report)
     with contextlib.suppress(OSError):  # on a full disk, the name alone reports it
         Path(f"{report}.txt").write_text(f"{text}\n", encoding="utf-8")

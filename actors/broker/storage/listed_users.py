@@ -7,7 +7,7 @@ import time
 import msgspec
 
 from cluster.config import Config
-from cluster.helpers.files import replace_file
+from cluster.helpers.files import exists, replace_file
 from cluster.users.document import UsersDocument
 from cluster.users.missing import Listed, Memory, follow, next_end_ms, record
 
@@ -44,7 +44,7 @@ class ListedUsers:
         now_ms = time.time_ns() // 1_000_000
         after, users, warnings = record(saved, document, now_ms, removed)
         self._end_ms = next_end_ms(after, now_ms)
-        if (after != saved or self._unsaved) and self._path.parent.exists():  # otherwise no user has any data
+        if (after != saved or self._unsaved) and exists(self._path.parent):  # otherwise no user has any data
             try:
                 replace_file(self._path, msgspec.msgpack.encode(after), keeps_owner=True)
                 self._unsaved = None

@@ -9,7 +9,7 @@ from actors.broker.storage.shared_store import open_store
 from actors.broker.storage.users_file import locked
 from cluster.config import Config
 from cluster.errors import ConfigError
-from cluster.helpers.files import replace_file
+from cluster.helpers.files import exists, replace_file
 
 NGSI_KEY = "ngsi.key"
 """The name of both the file and the store's document."""
@@ -37,7 +37,7 @@ def _stored_key(config: Config, new: bytes) -> bytes:
 def import_ngsi_key(_: Path, config: Config) -> list[str]:
     """Copy the key to the store, for `kittiwake store import`."""
     path = config.directory / NGSI_KEY
-    if not path.exists():
+    if not exists(path):
         return []
     with open_store(config) as store:
         store.documents.put(NGSI_KEY, path.read_bytes().strip())

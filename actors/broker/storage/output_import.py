@@ -12,6 +12,7 @@ from actors.broker.storage.database import StoreError
 from actors.broker.storage.output_storage import OTHER_OUTPUTS, output_places
 from actors.broker.storage.store_output import StoreOutput
 from cluster.config import Config
+from cluster.helpers.files import exists
 from cluster.output.continuity import check_manifests
 from cluster.output.disk import Disk, LocalDisk, write_whole
 from cluster.output.errors import OutputError
@@ -69,7 +70,7 @@ def import_output(config: Config, folder: Path | None = None) -> list[str]:
 
 def _find_source(config: Config, folder: Path | None) -> LocalDisk | None:
     if folder is not None:
-        if not (folder / FOLDER).is_dir():
+        if not exists(folder / FOLDER):
             raise OutputError(f"no matched output: there is no folder {FOLDER} in it", file=str(folder))
         return LocalDisk(folder)
     folders = {

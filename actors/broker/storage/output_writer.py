@@ -48,7 +48,7 @@ from cluster.exit_point.matched import owed_part
 from cluster.exit_point.release_clock import ReleaseClock
 from cluster.health.verdict import SHARED
 from cluster.helpers.clock import SteadyClock
-from cluster.helpers.files import identity_of
+from cluster.helpers.files import exists, identity_of
 from cluster.helpers.quantities import plural, size_text
 from cluster.messages import (
     AdoptOutput,
@@ -522,7 +522,7 @@ class OutputWriter:
                 file = Path(str(self._storage.disk), path)
                 reported = Path(f"{self._folder_record}-{zlib.crc32(text.encode()):08x}@{file.name}")
                 if not read_record(reported) and (report := report_damage(self._directory, file, text)):
-                    if (kept := file.with_name(DAMAGED + file.name)).exists():
+                    if exists(kept := file.with_name(DAMAGED + file.name)):
                         Path(shutil.move(kept, report)).touch()
                     else:
                         open(open_record(reported), "wb").close()

@@ -25,6 +25,7 @@ from cluster.coordinator.stored_state import (
     encode_operation,
     encode_state,
 )
+from cluster.helpers.files import exists
 
 TABLES = """
 CREATE TABLE IF NOT EXISTS coordinator_history (number bigint PRIMARY KEY, document bytea NOT NULL);
@@ -177,7 +178,7 @@ def import_coordinator(source: Path, config: Config) -> list[str]:
 
     Returns a line for each part that was copied. Raises StoreError, also if the copy differs when it is read back.
     """
-    if not store_path(source).exists():
+    if not exists(store_path(source)):
         return []
     with contextlib.closing(CoordinatorStore(store_path(source))) as old:
         (state, history), autoscaler = old.read(), old.read_autoscaler()

@@ -50,6 +50,7 @@ from actors.broker.storage.session_tables import (
 from cluster.connection_point.durable.entries import decode_entries
 from cluster.connection_point.durable.state import decode_deliveries, decode_state
 from cluster.connection_point.journal import Recovered, RemovePublisher, Write
+from cluster.helpers.files import exists
 
 FORMAT = 10
 """The version of the session database's format. Files of all earlier versions can still be opened."""
@@ -275,10 +276,10 @@ class SessionFiles:
         self._store: SessionStore | None = None
 
     def read(self) -> Recovered:
-        return self._opened().read() if self._path.exists() or read_record(self._path) else Recovered([], [], [], [])
+        return self._opened().read() if exists(self._path) or read_record(self._path) else Recovered([], [], [], [])
 
     def write(self, writes: Sequence[Write]) -> None:
-        if self._store or not all(isinstance(write, RemovePublisher) for write in writes) or self._path.exists():
+        if self._store or not all(isinstance(write, RemovePublisher) for write in writes) or exists(self._path):
             self._opened().write(writes)
 
     def close(self) -> None:

@@ -21,6 +21,7 @@ from actors.broker.storage.database import DamagedFile, connect, store_errors
 from actors.broker.storage.store import CoordinatorStore, store_path
 from actors.broker.storage.upgrade import keep_copy
 from cluster.coordinator.stored_state import encode_state
+from cluster.helpers.files import exists
 
 
 def replace_damaged_state(directory: Path) -> None:
@@ -38,7 +39,7 @@ def replace_damaged_state(directory: Path) -> None:
                         state.lineage = secrets.token_hex(8)  # so that uplinks send their retained values again
                         coordinator.write(encode_state(state), None)
         for path in recorded_files(directory, "*box.db"):
-            if not path.exists():  # its uplink, which checks the rest, may no longer be configured
+            if not exists(path):  # its uplink, which checks the rest, may no longer be configured
                 set_aside(path, f"{path.name} was damaged (it is missing); readings that waited in it may be lost")
                 delete_records(path)
         for path in plain_files(directory):
@@ -89,7 +90,7 @@ def check_copies(folder: Path, records: dict[Path, CommitRecord | None], outbox:
         layout, reason = layouts.get(path.stem.partition("-")[0], outbox), "it is missing or empty"
         if layout is None:
             continue
-        if (copy := folder / path.name).exists() and (copy.stat().st_size or not record):
+        if exists(copy := folder / path.name) and (copy.stat().st_size or not record):
             with store_errors(path), contextlib.closing(connect(copy, layout.format, timeout_s=0)) as database:
                 reason = examine(database, layout, record).reason
         if reason:

@@ -23,7 +23,7 @@ from actors.broker.storage.damage import read_checked
 from actors.broker.storage.database import StoreError, store_errors
 from cluster.coordinator.operations import HISTORY
 from cluster.coordinator.stored_state import Operation, StoredState, decode_operation, decode_state
-from cluster.helpers.files import replace_file
+from cluster.helpers.files import exists, replace_file
 
 FORMAT = 17
 """The version of this database's format (SQLite's user_version). Files of all earlier versions can still be read.
@@ -102,7 +102,7 @@ def store_path(directory: Path) -> Path:
 
 def _remove(path: Path) -> None:
     """Delete the database and its journals. Raises sqlite3.OperationalError if another process has it open."""
-    if path.exists():
+    if exists(path):
         database = sqlite3.connect(path, timeout=1.0, isolation_level=None)
         try:
             database.execute("BEGIN EXCLUSIVE")

@@ -27,6 +27,7 @@ from actors.broker.storage.shared_store import SharedStore, open_store
 from actors.broker.storage.start_check import check_copies, database_records
 from actors.broker.storage.store import store_path
 from cluster.config import Config
+from cluster.helpers.files import exists
 
 MARKER = "import"
 COPIED = ("*.db", "*.db-wal", "*.db-journal", "*.json")
@@ -93,7 +94,7 @@ def check_imported(store: SharedStore, config: Config, *, fresh: bool) -> None:
 
 
 def has_sqlite_data(directory: Path) -> bool:
-    return store_path(directory).exists() or any(directory.glob("sessions-*.db"))
+    return exists(store_path(directory)) or any(directory.glob("sessions-*.db"))
 
 
 @contextlib.contextmanager

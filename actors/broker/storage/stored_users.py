@@ -18,6 +18,7 @@ from actors.broker.storage.shared_store import SharedStore, open_store, read_doc
 from actors.broker.storage.users_file import UsersReader, check_may_be_open
 from cluster.config import Config
 from cluster.errors import ConfigError
+from cluster.helpers.files import exists
 from cluster.helpers.text_files import read_text
 from cluster.users.document import UsersDocument, users_from
 from cluster.users.missing import Listed, Memory
@@ -87,7 +88,7 @@ def adopt_local_users(store: SharedStore, config: Config, say: Callable[[str], N
 
     def adopt(stored: StoredUsers) -> StoredUsers:
         nonlocal is_copied
-        is_copied = not stored.revision and path.exists()
+        is_copied = not stored.revision and exists(path)
         if not is_copied:
             return stored
         UsersReader(path).read(is_strict=True)  # also checks the file's permissions
@@ -100,7 +101,7 @@ def adopt_local_users(store: SharedStore, config: Config, say: Callable[[str], N
     for line in _unapplied(config, stored):
         say(line)
     secret = config.directory / WEB_SECRET
-    if secret.exists() and (content := read_text(secret).strip().encode()):
+    if exists(secret) and (content := read_text(secret).strip().encode()):
         store.documents.setdefault(WEB_SECRET, content)
     return stored
 
@@ -108,7 +109,7 @@ def adopt_local_users(store: SharedStore, config: Config, say: Callable[[str], N
 def _unapplied(config: Config, stored: StoredUsers) -> list[str]:
     """Return a warning if this machine has a users file that was never copied to the store."""
     path = config.users_file
-    if not path.exists() or _hash(path) in stored.applied:
+    if not exists(path) or _hash(path) in stored.applied:
         return []
     return [
         f"{path} is NOT in effect, because the users are in the store: delete the file, or replace the stored users "
@@ -118,7 +119,7 @@ def _unapplied(config: Config, stored: StoredUsers) -> list[str]:
 
 def local_users_warning(config: Config) -> list[str]:
     """Return a warning if this machine's users file is not in the store, or no lines if the store is unreadable."""
-    if config.store.url is None or not config.users_file.exists():
+    if config.store.url is None or not exists(config.users_file):
         return []
     try:
         return _unapplied(config, decode_users(read_document(config, USERS)))
@@ -144,7 +145,7 @@ def import_users(source: Path, config: Config) -> list[str]:
     with open_store(config) as store:
         adopt_local_users(store, config, lambda _: None)
         stored = decode_users(store.documents.get(USERS))
-    if not config.users_file.exists():
+    if not exists(config.users_file):
         return []
     document = UsersReader(config.users_file).read()
     if stored.parse()[0] != document:

@@ -23,7 +23,7 @@ from actors.broker.storage.database import StoreError, stored_format
 from actors.broker.storage.shared_store import SharedStore
 from cluster.config import Config
 from cluster.errors import newer_format
-from cluster.helpers.files import replace_file, sync_file, sync_folder
+from cluster.helpers.files import exists, replace_file, sync_file, sync_folder
 from cluster.helpers.quantities import size_text
 from cluster.helpers.timestamps import iso_text
 
@@ -65,10 +65,10 @@ def state_files(directory: Path) -> list[Path]:
 
 def _due_copy(directory: Path, outbox_format: int | None = None) -> CopyRecord | None:
     """Describe the copy that a start must make, if any. Raises StoreError if the start is impossible, or OSError."""
-    if (directory / RETURNING).exists():
+    if exists(directory / RETURNING):
         raise StoreError(f"{directory}: a rollback was interrupted; `kittiwake store rollback` completes it")
     paths = state_files(directory) if outbox_format is None else [directory / name for name in OUTBOXES]
-    paths = [path for path in paths if path.exists()]
+    paths = [path for path in paths if exists(path)]
     first = next(filter(stored_format, paths), None)  # a damaged file may have no format
     if first is None or (first.name in OUTBOXES and outbox_format is None):
         return None
@@ -81,7 +81,7 @@ def _due_copy(directory: Path, outbox_format: int | None = None) -> CopyRecord |
 def _files_to_copy(directory: Path, record: CopyRecord) -> list[Path]:
     """Return the files with their logs and commit records. Raises OSError if the disk has no space for their copy."""
     paths = [directory / name for name in record.names]
-    files = [one for path in paths for one in (path, Path(f"{path}-wal"), record_path(path)) if one.exists()]
+    files = [one for path in paths for one in (path, Path(f"{path}-wal"), record_path(path)) if exists(one)]
     needed = sum(one.stat().st_size for one in files) * 5 // 4  # the broker also needs space after the copy
     if needed > (free := shutil.disk_usage(directory).free):
         raise OSError(f"it needs {size_text(needed)}, and {size_text(free)} are free")
@@ -103,7 +103,7 @@ def keep_copy(directory: Path, outbox_format: int | None = None) -> None:
     """
     if (record := _due_copy(directory, outbox_format)) is None:
         return
-    if (directory / WAIVER).exists():
+    if exists(directory / WAIVER):
         delete_copy(directory / COPY)  # it would pass for the copy of this upgrade
         (directory / WAIVER).unlink()
         log.warning("raising the format of %s without a copy, as the file %s asked", directory, WAIVER)
@@ -131,7 +131,7 @@ def keep_copy(directory: Path, outbox_format: int | None = None) -> None:
 def delete_copy(folder: Path) -> None:
     """Delete a copy, if it exists, so that a crash leaves no part of it under its name. Raises OSError."""
     shutil.rmtree(folder.with_name(DRAFT), ignore_errors=True)
-    if folder.exists():
+    if exists(folder):
         doomed = folder.rename(folder.with_name(DRAFT))
         sync_folder(folder.parent)
         shutil.rmtree(doomed)
@@ -149,7 +149,7 @@ def format_report(config: Config) -> list[str]:
         place, stored, current = str(directory), stored_format(store.store_path(directory)), store.FORMAT
         try:
             record = _due_copy(directory)
-            if (directory / WAIVER).exists():
+            if exists(directory / WAIVER):
                 outcome = f"it keeps NO copy, because of the file {WAIVER}"
             elif record is not None:
                 _files_to_copy(directory, record)

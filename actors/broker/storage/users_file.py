@@ -24,7 +24,7 @@ from actors.broker.storage.locks import UNSUPPORTED
 from cluster.admin import Admin, acting_for
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
-from cluster.helpers.files import Stamp, replace_file, stamp_of
+from cluster.helpers.files import Stamp, exists, replace_file, stamp_of
 from cluster.helpers.text_files import read_text
 from cluster.messages import HTTP_LISTENER, MAIN_LISTENER, SDK_LISTENER
 from cluster.rules.hints import filter_hints
@@ -54,7 +54,7 @@ class UsersReader:
 
     @property
     def exists(self) -> bool:
-        return self._path.exists()
+        return exists(self._path)
 
     def text(self) -> str:
         return read_text(self._path) if self.exists else ""
@@ -114,7 +114,7 @@ class UsersFile:
 
     def check(self) -> UsersDocument | None:
         """Return the users file's content, or None. Raises ConfigError if it is invalid, or required but missing."""
-        if self._path.exists():
+        if exists(self._path):
             return self._reader.read(is_strict=True)
         check_may_be_open(self._config)
         return None
@@ -130,7 +130,7 @@ class UsersFile:
         while True:
             self.check()
             try:
-                if self._path.exists():
+                if exists(self._path):
                     await self._send(admin)
                 else:
                     self._version = (await admin.users(b""))["version"]

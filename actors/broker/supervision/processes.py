@@ -17,6 +17,7 @@ from actors.broker.process.garbage import tune_collector
 from actors.broker.process.logs import write_summaries
 from cluster.config import Config
 from cluster.config.machines import processes_fitting
+from cluster.helpers.files import exists
 from cluster.messages import Node
 
 log = logging.getLogger("kittiwake")
@@ -97,7 +98,7 @@ def _take_normal_priority() -> None:
         return
     tasks = Path("/proc/self/task")  # niceness is per thread on Linux, and per process elsewhere
     try:
-        for thread in [int(one.name) for one in tasks.iterdir()] if tasks.exists() else [0]:
+        for thread in [int(one.name) for one in tasks.iterdir()] if exists(tasks) else [0]:
             with contextlib.suppress(ProcessLookupError):  # the thread has exited
                 os.setpriority(os.PRIO_PROCESS, thread, 0)
     except PermissionError:

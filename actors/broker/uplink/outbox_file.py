@@ -15,6 +15,7 @@ from actors.broker.storage.checksums import Findings, Layout, Row, Table, checks
 from actors.broker.storage.damage import report_damage
 from actors.broker.storage.database import StoreError
 from actors.broker.storage.full_disk import is_disk_full
+from cluster.helpers.files import exists
 from cluster.uplink.dating import Boot, Times
 from cluster.uplink.outbox import ROW_BYTES
 from cluster.uplink.retained import DESTINATION
@@ -177,7 +178,7 @@ class OutboxFile:
 
     def _keep_ballast(self) -> None:
         size = BALLAST_BYTES if self._rows("PRAGMA page_count")[0][0] > SMALL_PAGES else SMALL_BALLAST_BYTES
-        present = self._ballast.stat().st_size if self._ballast.exists() else 0
+        present = self._ballast.stat().st_size if exists(self._ballast) else 0
         # With at most half of the free space, so that it does not take back what it has just released.
         if present < size and (more := min(size, shutil.disk_usage(self._path.parent).free // 2) - present) > 0:
             self._ballast.touch(0o600)

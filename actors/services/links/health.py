@@ -9,6 +9,7 @@ from actors.broker.edge.control import SOCKET_FILE, NoUplink, uplink_report
 from actors.broker.startup.run_files import links
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import Flow, faults_in, faults_of
+from cluster.helpers.files import exists
 from cluster.messages.documents import ClusterStatus
 
 
@@ -25,7 +26,7 @@ def link_flows(status: ClusterStatus) -> list[Flow]:
             flows += uplink_report(socket.parent).flows("link")
         except NoUplink:
             problem = f"it has crashed or was killed; start it again, or delete {socket} if it is not needed"
-            if socket.exists():  # a clean stop deletes it
+            if exists(socket):  # a clean stop deletes it
                 flows.append(Flow("link", socket.parent.name, problems=[problem]))
         except KittiwakeError as error:
             flows.append(Flow("link", socket.parent.name, problems=[str(error)]))

@@ -30,7 +30,7 @@ from cluster.config.sinks import SESSION_PREFIX, Sink
 from cluster.coordinator.start_gate import HOLD_MS
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import PUSH_SINK
-from cluster.helpers.files import replace_file
+from cluster.helpers.files import exists, replace_file
 from cluster.helpers.installation import installed_name
 from cluster.users.names import INTERNAL_USER
 from cluster.wire.sink_queues import sink_id_of
@@ -85,7 +85,7 @@ def reloaded_sinks(config: Config) -> dict[str, Sink] | None:
 
 def _read_file(config: Config) -> bytes | None:
     path = config.directory / RELOADED
-    return path.read_bytes() if path.exists() else None
+    return path.read_bytes() if exists(path) else None
 
 
 def _is_starting(row: dict[str, Any]) -> bool:

@@ -35,7 +35,7 @@ from cluster.config import USERS_FILE, Config, load_config, read_yaml
 from cluster.config.pipeline import ERASED
 from cluster.config.sections import ChainedCondition
 from cluster.errors import ConfigError
-from cluster.helpers.files import sync_file, sync_folder
+from cluster.helpers.files import exists, sync_file, sync_folder
 
 SMALL_FILES: Final = (AUTOSCALER_FILE, "privacy.salt", NGSI_KEY, WEB_SECRET, OWNER_FILE)
 """The files of a data directory that are replaced as a whole. A store has them as documents."""
@@ -50,7 +50,7 @@ def make_backup(
         config_path: The file from which `config` was loaded. With None, the backup gets a file generated from `config`.
         replaces: Whether `file` may exist.
     """
-    if config.store.url is None and not databases_in(config.directory) and not config.users_file.exists():
+    if config.store.url is None and not databases_in(config.directory) and not exists(config.users_file):
         raise BackupError(f"{config.directory} holds no cluster's data; --config or --directory chooses the cluster")
     if not file.parent.is_dir():
         raise BackupError(f"there is no folder {file.parent}")
@@ -80,9 +80,9 @@ def make_backup(
 def _check_target(file: Path, replaces: bool) -> None:
     if os.path.lexists(file) and not replaces:
         raise BackupError(f"{file} exists; choose another name, or replace the file with --force")
-    if file.exists() and not file.is_file():
+    if exists(file) and not file.is_file():
         raise BackupError(f"{file} is not a regular file")
-    if file.exists():
+    if exists(file):
         with file.open("rb") as former:
             if former.read(2) not in (b"", b"PK"):
                 raise BackupError(f"{file} is not a ZIP archive, so --force does not replace it; choose another name")
@@ -129,7 +129,7 @@ def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, fol
             archive.add(path.name, [content[: content.rfind(b"\n") + 1] if path in letters else content])
         elif read_record(path):
             notes.append(f"{path.name} is damaged, and was left out")
-    if users.exists():
+    if exists(users):
         referenced.add_users(users)
     elif config.users is not None:
         notes.append(f"there are no users, although the configuration names {config.users_file}")

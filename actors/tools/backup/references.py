@@ -20,6 +20,7 @@ from cluster.config.area_files import FILTER_KEYS
 from cluster.config.paths import file_keys
 from cluster.config.removed import removal_of
 from cluster.config.sinks import KAFKA_FILES
+from cluster.helpers.files import exists
 from cluster.helpers.text_files import EncodingError
 from cluster.helpers.yaml_lines import MERGE, decoded_yaml
 from cluster.users.editing import LOADER
@@ -107,7 +108,7 @@ class ReferencedFiles:
             taken = {name.casefold() for name in self._names.values()}
             names = (f"{number}-{path.name}" if number > 1 else path.name for number in range(1, len(taken) + 2))
             self._names[path] = name = next(name for name in names if name.casefold() not in taken)
-            if path.is_file():
+            if exists(path) and path.is_file():
                 content = path.read_bytes() if pattern is None else self._with_files(path, pattern, "")
                 self._archive.add(f"files/{name}", [content])
             else:

@@ -18,7 +18,7 @@ from actors.tools.backup.references import OUTPUT_FOLDER, policy_file, with_data
 from actors.tools.backup.sessions import rename_sessions
 from cluster.config import USERS_FILE
 from cluster.coordinator.stored_state import decode_state, encode_state
-from cluster.helpers.files import sync_file, sync_folder
+from cluster.helpers.files import exists, sync_file, sync_folder
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
 from cluster.output.identity import retire_ids
@@ -31,7 +31,7 @@ def restore_backup(file: Path, directory: Path) -> BackupContents:
     """Restore into a folder that is missing or empty. Raises BackupError, and then leaves no file behind."""
     directory = directory.absolute()
     with open_archive(file) as archive:
-        is_new = not directory.exists()
+        is_new = not exists(directory)
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         _check_empty(directory)
         staging = directory / STAGING  # inside the directory, which may be a mount point
@@ -72,7 +72,7 @@ def _record_gap(directory: Path) -> None:
         from cluster.output.slot_log import SlotLog  # needs pyarrow
 
         SlotLog(disk, slot, Claim("restore")).record_drop(time.time_ns() // 1000)
-    if store_path(directory).exists():
+    if exists(store_path(directory)):
         # A CoordinatorStore would raise the format number, which is left to the cluster's start.
         with contextlib.closing(DurableConnection(store_path(directory))) as database, database:
             for (data,) in database.execute("SELECT data FROM memory").fetchall():

@@ -24,7 +24,7 @@ from actors.broker.storage.upgrade import COPY, OUTBOXES, RECORD, RETURNING, Cop
 from actors.broker.uplink import outbox_file
 from actors.tools.backup.sessions import SessionRenamer, rename_sessions
 from cluster.coordinator.stored_state import StoredState
-from cluster.helpers.files import sync_folder
+from cluster.helpers.files import exists, sync_folder
 from cluster.rules.records import HEAD
 
 _LINEAGE = StoredState.__struct_fields__.index("lineage")  # a position in the coordinator's encoded state
@@ -34,9 +34,9 @@ def roll_back_directory(directory: Path, confirm: Callable[[CopyRecord], None]) 
     """Move the copy's files into place, or complete an interrupted attempt. Raises StoreError."""
     copy, returning = directory / COPY, directory / RETURNING  # the copy's folder before and during a rollback
     with while_stopped(directory), store_errors(directory):
-        file = (returning if returning.exists() else copy) / RECORD
-        record = _decoded(file.read_bytes() if file.exists() else None, directory)
-        if not returning.exists():
+        file = (returning if exists(returning) else copy) / RECORD
+        record = _decoded(file.read_bytes() if exists(file) else None, directory)
+        if not exists(returning):
             _check_raised(record, stored_format(directory / record.names[0]), directory)
             confirm(record)
             _prepare(copy, record)
@@ -47,7 +47,7 @@ def roll_back_directory(directory: Path, confirm: Callable[[CopyRecord], None]) 
         for name in reversed(dict.fromkeys((*record.names, *others))):
             path = directory / name
             delete_records(path)
-            if (returning / name).exists():
+            if exists(returning / name):
                 Path(f"{path}-wal").unlink(missing_ok=True)
                 (returning / name).replace(path)
             elif name not in record.names:  # it was created after the upgrade

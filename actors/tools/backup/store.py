@@ -30,6 +30,7 @@ from actors.broker.storage.stored_users import USERS, decode_users
 from actors.tools.backup.archive import BackupError
 from actors.tools.backup.references import rewritten
 from cluster.config import USERS_FILE, Config
+from cluster.helpers.files import exists
 
 _WHOLE_SESSIONS = Table(SESSIONS.name, SESSIONS.key, SESSIONS.values + DELIVERIES.values)
 
@@ -96,7 +97,7 @@ def _export_sessions(snapshot: _Snapshot, folder: Path) -> None:
 @contextlib.contextmanager
 def _session_file(folder: Path, slot: int) -> Iterator[sqlite3.Connection]:
     path = sessions_path(folder, slot)
-    if not path.exists():
+    if not exists(path):
         SessionStore(path, DeadLetters(dead_letters_path(folder, slot), 0)).close()  # creates the tables
         delete_records(path)  # the rows get their checksums when the file is next opened
     with contextlib.closing(DurableConnection(path)) as database, database:

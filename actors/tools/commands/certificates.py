@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from cluster.errors import KittiwakeError
+from cluster.helpers.files import exists
 
 DAYS = 365
 """Validity period of a server's certificate."""
@@ -122,7 +123,7 @@ def renewed_certificate(
     if authority.not_valid_after_utc <= _now():
         raise NotRenewable(f"{ca} has expired on {authority.not_valid_after_utc:%Y-%m-%d}, so clients need a new one")
     issuer = Authority(authority, authority_key)
-    if not certificate.exists() or not certificate.stat().st_size:
+    if not exists(certificate) or not certificate.stat().st_size:
         if not hosts:
             raise NotRenewable(f"{certificate} is missing or empty; name each HOST to issue it again")
         return issuer.issue(_common_name(hosts[0][:64]), [*added, *map(_name, THIS_MACHINE)], server_key, mutual)

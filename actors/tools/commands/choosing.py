@@ -24,6 +24,7 @@ from actors.tools.commands.changing import is_changing
 from cluster.client.address import DEFAULT_URL, URL_VARIABLE, has_tls, join_url, parse_address, parse_url
 from cluster.config import Config, load_config, read_yaml
 from cluster.errors import ConfigError, KittiwakeError, MisplacedDataError
+from cluster.helpers.files import exists
 
 CONFIG_VARIABLE = "KITTIWAKE_CONFIG"
 
@@ -114,7 +115,7 @@ def named_config(given: str, *, guarded: bool = True, reads_areas: bool = False)
         ConfigError: No such file or cluster exists, or the file is invalid.
     """
     path = Path(given).expanduser()
-    if path.is_file():
+    if exists(path) and path.is_file():
         if read_yaml(path) is None and (cluster := started_with(path)) is not None:
             return cluster.config  # the file has been emptied, and the defaults would select another cluster
         try:
@@ -132,7 +133,7 @@ def named_config(given: str, *, guarded: bool = True, reads_areas: bool = False)
             raise click.BadParameter(f"{given} is a folder in which no cluster runs{these_run(clusters)}")
     if len(called) > 1:
         raise KittiwakeError(f"several clusters are called {given!r}{these_run(called)}")
-    if not called and not path.exists():
+    if not called and not exists(path):
         raise ConfigError(f"{given}: there is no such file, and no cluster of this name runs{these_run(clusters)}")
     return called[0].config if called else load_config(given)
 

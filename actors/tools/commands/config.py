@@ -13,6 +13,7 @@ from actors.tools.commands.failures import CommandFailure
 from actors.tools.commands.options import completing
 from actors.tools.commands.units import ROLES, machine_unit, unit_words
 from cluster.config import read_yaml
+from cluster.helpers.files import exists
 from cluster.helpers.installation import CONFIGS
 
 KINDS = (".yaml", ".yml", ".json", ".cfg", ".env", ".lua")
@@ -180,7 +181,7 @@ def copy(folder: Path) -> None:
     kept = 0
     for path in _files().values():
         target = folder / path.relative_to(root)
-        if target.exists():
+        if exists(target):
             kept += 1
             continue
         target.parent.mkdir(parents=True, exist_ok=True)

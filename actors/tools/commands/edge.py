@@ -28,6 +28,7 @@ from actors.tools.commands.running import run
 from cluster.config import LOCAL_OUTPUT, Config, OutputSettings, load_config
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import SLOWED, Fault, certificate_faults, faults_in, faults_of, verdict_lines, warnings_in
+from cluster.helpers.files import exists
 from cluster.helpers.quantities import plural
 from cluster.helpers.text_files import EncodingError, decode_line
 from cluster.uplink.settings import BrokerSettings
@@ -183,7 +184,7 @@ def _uplink_directory(config_path: str | None) -> Path:
     from actors.broker.edge.control import SOCKET_FILE
 
     found = [] if given_config(config_path) else [one.config.directory for one in running()] or listed_directories()
-    edges = [directory for directory in found if (directory / SOCKET_FILE).exists()]
+    edges = [directory for directory in found if exists(directory / SOCKET_FILE)]
     if len(edges) == 1 and (cluster := running_at(edges[0])) is not None:
         named(cluster.config)
     return edges[0] if len(edges) == 1 else chosen_config(config_path).directory

@@ -16,6 +16,7 @@ from actors.tools.commands.options import cluster_option
 from actors.tools.commands.running import run
 from cluster.config import Config
 from cluster.errors import KittiwakeError
+from cluster.helpers.files import exists
 from cluster.helpers.quantities import plural
 
 POLL_S = 0.05
@@ -56,7 +57,7 @@ def stop(name: str | None, config_path: str | None) -> None:
     except Interrupted:
         click.echo(f"kittiwake: cluster {one.run.name!r} is still stopping", err=True)
         raise
-    if run_path(one.config).exists():
+    if exists(run_path(one.config)):
         raise CommandFailure(
             f"cluster {one.run.name!r} did not shut down cleanly; `kittiwake up` resumes from {one.config.directory}"
         )

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import click
 
 from actors.tools.commands.failures import CommandFailure
-from cluster.helpers.files import replace_file
+from cluster.helpers.files import exists, replace_file
 
 LANE_HOSTS = ("kittiwake-lanes",)
 directory_option = click.option(
@@ -71,10 +71,10 @@ def new(hosts: tuple[str, ...], lanes: bool, rsa: bool, directory: Path) -> None
     if lanes == bool(hosts):
         raise click.UsageError("--lanes takes no HOST" if lanes else "Missing argument 'HOST...'.")
     ca, ca_key, certificate, key = files = Files.at(directory, lanes)
-    is_key_left = [path for path in files if path.exists()] == [ca_key]  # a script has removed the other three
+    is_key_left = [path for path in files if exists(path)] == [ca_key]  # a script has removed the other three
     for path in files:
-        if path.exists() and not is_key_left:
-            renewal = f"; `kittiwake tls renew{' --lanes' * lanes}` renews the certificate" if ca_key.exists() else ""
+        if exists(path) and not is_key_left:
+            renewal = f"; `kittiwake tls renew{' --lanes' * lanes}` renews the certificate" if exists(ca_key) else ""
             raise CommandFailure(
                 f"{path} is there already; remove it, or choose another folder by --directory{renewal}"
             )
@@ -128,12 +128,12 @@ def renew(hosts: tuple[str, ...], lanes: bool, directory: Path) -> None:
     if lanes and hosts:
         raise click.UsageError("--lanes takes no HOST")
     files = Files.at(directory, lanes)
-    if not files.ca.exists():
+    if not exists(files.ca):
         folder = files.ca.parent.absolute()
         raise CommandFailure(
             f"{folder} has no {files.ca.name}; give the folder of `kittiwake tls new` with --directory"
         )
-    if not files.ca_key.exists():
+    if not exists(files.ca_key):
         raise CommandFailure(
             f"{files.ca_key} is missing, and only that key can renew the certificate. Restore it from your copy. "
             "Without one, as after an earlier release, run `kittiwake tls new` in another folder, and distribute its "

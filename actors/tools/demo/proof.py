@@ -36,6 +36,7 @@ from actors.tools.demo.tally import DeliveryComparison, DeliveryTally, verify
 from cluster.config import ClientPort, Config, StoreSettings, Timing, load_config
 from cluster.config.logs import LogSettings
 from cluster.errors import KittiwakeError, RejectedError
+from cluster.helpers.files import exists
 from cluster.helpers.quantities import plural
 from cluster.helpers.resources import usable_cores, whole_cores
 from cluster.messages.documents import OperationStatus
@@ -221,7 +222,7 @@ def without_login(config: Config, show: Show) -> Config:
         port = ClientPort(port=config.client_port.port)
         web = msgspec.structs.replace(config.web, host=port.host, tls=None)
         config = msgspec.structs.replace(config, users=None, client_port=port, web=web)
-    if config.users_file.exists():
+    if exists(config.users_file):
         raise KittiwakeError(
             f"the demo's clients cannot log in to a cluster with users, and there is {config.users_file}; "
             "choose a configuration with another data_directory"
@@ -247,7 +248,7 @@ def with_output(config: Config, folder: Path, show: Callable[[str], None]) -> Co
         if (lock := wait_for_lock(LocalDisk(folder), False, 0.0)) is None:
             raise KittiwakeError(f"a running cluster writes to {folder}; choose another folder for --report")
         with lock:  # nothing proves that a demo wrote the log
-            aside = next(one for number in itertools.count(1) if not (one := Path(f"{folder}.{number}")).exists())
+            aside = next(one for number in itertools.count(1) if not exists(one := Path(f"{folder}.{number}")))
             show(f"the earlier {folder} is kept as {folder.rename(aside)}")
     folder.mkdir(parents=True, exist_ok=True)
     output = msgspec.structs.replace(config.output, path=str(folder.resolve()))

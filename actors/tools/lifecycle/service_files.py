@@ -21,6 +21,7 @@ from actors.services.sinks.supervisor import reloaded_sinks
 from cluster.config import Config, WebSettings
 from cluster.config.sinks import Sink
 from cluster.errors import KittiwakeError
+from cluster.helpers.files import exists
 from cluster.output.credentials import credentials_in
 
 STORE_POLL_S = 60.0
@@ -64,7 +65,7 @@ class ServiceFiles:
             )
         if web.limits or web.outline:
             yield NeededFiles("web", [web.limits, web.outline], partial(_read_map, web))
-        if config.store.url is None and (default := config.directory / WEB_SECRET).exists():
+        if config.store.url is None and exists(default := config.directory / WEB_SECRET):
             self._web_secret = str(default)  # a page that never had a secret does not need one
         yield from one_file("web.password_file", web.password_file or self._web_secret)
 

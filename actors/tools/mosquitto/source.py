@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 from cluster.errors import ConfigError
+from cluster.helpers.files import exists
 from cluster.helpers.text_files import decode_text
 
 BLANKS: Final = " \t\f\v"
@@ -97,7 +98,7 @@ def find_file(line: Line, folder: Path, report: Report) -> Path:
 
 def _exists(path: Path) -> bool:
     try:
-        return path.exists()
+        return exists(path)
     except PermissionError:
         return True  # reading the file reports the error, which is safer than choosing another file
     except OSError:

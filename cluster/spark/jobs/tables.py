@@ -22,7 +22,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from cluster.errors import SparkError
-from cluster.helpers.files import sync_file, sync_folder
+from cluster.helpers.files import exists, sync_file, sync_folder
 from cluster.output.disk import LocalDisk
 from cluster.spark.storage import PART_NAME, SparkStorage
 
@@ -67,7 +67,7 @@ class Stream:
 def write(result: FinishedTable, folder: Path) -> Path:
     """Compute a table, replace its previous version, and return its folder. Raises SparkError if that is in use."""
     table = result.table
-    if checkpoint(folder, table).exists():
+    if exists(checkpoint(folder, table)):
         raise SparkError(f"{folder / table.name}: a stream updates this table; choose another folder")
     fresh, old, place = (folder / f"{prefix}{table.name}" for prefix in ("_new-", "_old-", ""))
     for file in place.rglob("*") if place.is_dir() else folder.glob(table.name):
@@ -78,7 +78,7 @@ def write(result: FinishedTable, folder: Path) -> Path:
     months = () if table.month_of is None else (MONTH,)
     frame = with_month(result).repartition(MONTH if months else 1).sortWithinPartitions(*months, *table.keys)
     SparkStorage(frame.sparkSession, LocalDisk(folder)).write(frame, fresh.name, months)
-    if place.exists():
+    if exists(place):
         place.rename(old)
     fresh.rename(place)
     shutil.rmtree(old, ignore_errors=True)
@@ -109,7 +109,7 @@ def upsert(folder: Path, table: Table, rows: pa.Table, gone: pa.Table | None = N
         fresh = _of_month(table, rows, month)
         keys = _of_month(table, touched, month).select(list(table.keys))
         file = place / PART
-        if file.exists():
+        if exists(file):
             kept = pq.ParquetFile(file).read().join(keys, list(table.keys), join_type="left anti")
             fresh = pa.concat_tables([kept.cast(fresh.schema), fresh])
         replace_file(file, fresh.sort_by([(key, "ascending") for key in table.keys]))
@@ -143,7 +143,7 @@ def checkpoint(folder: Path, table: Table) -> Path:
 def check_stream(folder: Path, table: Table) -> None:
     """Raise SparkError if a stream would overwrite a table that it did not create: one without a checkpoint."""
     place = folder / table.name
-    if place.exists() and any(place.iterdir()) and not checkpoint(folder, table).exists():
+    if exists(place) and any(place.iterdir()) and not exists(checkpoint(folder, table)):
         raise SparkError(f"{place}: this table exists without a stream checkpoint; choose another folder")
 
 

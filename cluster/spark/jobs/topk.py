@@ -15,6 +15,7 @@ import pyarrow.parquet as pq
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
+from cluster.helpers.files import exists
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import COLUMNS as COLUMNS
 from cluster.spark.jobs.readings import readings
@@ -69,7 +70,7 @@ def merge(folder: Path, rows: pa.Table, k: int) -> None:
         months.setdefault(f"{row['start']:%Y-%m}", []).append(row)
     for month, fresh in sorted(months.items()):
         file = folder / TOP.name / f"{MONTH}={month}" / PART
-        before = pq.ParquetFile(file).read().to_pylist() if file.exists() else []
+        before = pq.ParquetFile(file).read().to_pylist() if exists(file) else []
         windows: dict[tuple[object, object], dict[tuple[object, object], dict[str, object]]] = {}
         for row in [*before, *fresh]:
             windows.setdefault((row["quantity"], row["start"]), {})[row["slot"], row["offset"]] = row

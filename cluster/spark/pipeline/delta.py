@@ -28,7 +28,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql.types import StructField, StructType
 
 from cluster.errors import SparkError, newer_format
-from cluster.helpers.files import sync_file, sync_folder
+from cluster.helpers.files import exists, sync_file, sync_folder
 from cluster.output.disk import LocalDisk
 from cluster.output.remote_disk import RemoteDisk
 from cluster.payloads.reading_time import YEAR_1_S
@@ -338,7 +338,7 @@ class Table:
             return
         # `LocalDisk` would create a private folder, which the VACUUM of another account cannot list.
         folder = (full := self.lake.root / self.name / path).parent
-        if not folder.exists():
+        if not exists(folder):
             folder.mkdir(exist_ok=True)
             sync_folder(folder.parent)
         with open(full, "xb") as file:

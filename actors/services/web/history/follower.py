@@ -43,7 +43,7 @@ from actors.services.web.portal.series import Bounds, Crossing, Measurement
 from actors.services.web.users import Visitor
 from cluster.config import Config
 from cluster.errors import KittiwakeError
-from cluster.helpers.files import stamp_of
+from cluster.helpers.files import exists, stamp_of
 from cluster.helpers.log_once import warn_once
 from cluster.helpers.turns import in_turns
 from cluster.payloads.reading_time import EDGE_TIME
@@ -181,7 +181,7 @@ class History:
     async def exists(self) -> bool:
         """Return whether an index for the visitor's permission has been started."""
         permission = await self.permission()
-        return permission is not None and self._path(permission).exists()
+        return permission is not None and exists(self._path(permission))
 
     async def _try_read[T](self, query: Callable[[HistoryIndex], T]) -> T | None:
         try:
@@ -192,7 +192,7 @@ class History:
 
     async def _read[T](self, query: Callable[[HistoryIndex], T]) -> T | None:
         permission = await self.permission()
-        if permission is None or not (path := self._path(permission)).exists():
+        if permission is None or not exists(path := self._path(permission)):
             return None
         is_limited = self.visitor.is_logged_in and permission.past != "all"
         after_ms = round(time.time() * 1000 - permission.past_us / 1000) if is_limited else None
@@ -258,7 +258,7 @@ class History:
 
     async def _index_next_rows(self, output: Log, path: Path, permission: Permission) -> bool:
         """Index the next rows of each exit point's log, and return whether more remain."""
-        if (wanted := (path, self._indexed_names())) != self._prepared or not path.exists():
+        if (wanted := (path, self._indexed_names())) != self._prepared or not exists(path):
             # Run on the query thread, so that no query sees a file without tables.
             await asyncio.get_running_loop().run_in_executor(self._reader, prepare, *wanted)
             self._prepared, self._positions = wanted, (None, {})

@@ -27,6 +27,7 @@ from actors.services.web.output import open_output
 from cluster.config import Config
 from cluster.connection_point.mqtt.payload_rules import topic_reader
 from cluster.errors import KittiwakeError
+from cluster.helpers.files import exists
 from cluster.language.normal import Value
 from cluster.messages.conditions import RetiredDevice
 from cluster.payloads.device_messages import READING, device_name
@@ -56,7 +57,7 @@ def _path_of(config: Config, *terms: object) -> Path:
 def is_listed(config: Config, device: Mapping[str, Value]) -> bool:
     """Return whether the operators' index, if it is on this machine, has a device with these attribute values."""
     with contextlib.suppress(sqlite3.Error, OSError):
-        if (path := _path_of(config, FORMAT, EVERYTHING_ALLOWED.receives, config.device_keys)).exists():
+        if exists(path := _path_of(config, FORMAT, EVERYTHING_ALLOWED.receives, config.device_keys)):
             with transaction(path) as index:
                 return tuple(device.values()) in index.by_values(tuple(device))
     return False
@@ -163,7 +164,7 @@ class Directory:
         config, oldest_s = self._config, kept_since_s(self._config)
         lag_s = config.output.commit_age_s
         clock_s, has_more, positions = time.time() - 2 * lag_s, False, index.positions()
-        if not positions and self._format_1_path.exists() and not any(index.devices(1)):  # a new index inherits
+        if not positions and exists(self._format_1_path) and not any(index.devices(1)):  # a new index inherits
             with contextlib.suppress(sqlite3.DatabaseError), transaction(self._format_1_path) as former:
                 index.add(_sightings_from_format_1(former, config))
                 index.add_gateways(former.gateways().items())

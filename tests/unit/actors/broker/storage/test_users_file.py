@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import errno
 import os
 from pathlib import Path
 from typing import Any
@@ -227,3 +228,16 @@ async def test_a_role_that_grants_too_much_is_reported_once_and_holds(path):
         await file.begin(cluster.admin, 30)
     assert ["grants ALL results" in line for line in said] == [True]
     assert (cluster.users, cluster.failed) == ({"anna"}, "")
+
+
+def test_a_users_file_that_cannot_be_reached_does_not_open_the_broker(tmp_path, monkeypatch):
+    config, stat = config_from({"data_directory": str(tmp_path)}), os.stat
+
+    def guarded(path, **options):  # root may enter every folder
+        if Path(path) == config.users_file:
+            raise PermissionError(errno.EACCES, "Permission denied", str(path))
+        return stat(path, **options)
+
+    monkeypatch.setattr(os, "stat", guarded)
+    with pytest.raises(PermissionError, match=r"users\.yaml"):
+        UsersFile(config, print).check()
