@@ -118,7 +118,6 @@ ALLOWED = {
     ("cluster.helpers.text_files", "pathlib"): "read_text reads a file, for those who act",
     ("cluster.helpers.turns", "asyncio"): "it paces long work for the client and the servers",
     ("cluster.helpers.turns", "time"): "likewise",
-    ("cluster.helpers.timeouts", "asyncio"): "it limits the waits of the client and of `Admin`",
     ("cluster.helpers.timestamps", "datetime"): "it parses and formats the timestamps that it is given",
     ("cluster.language.values", "datetime"): "it converts the times that it is given",
     ("cluster.language.values", "uuid"): "it converts the UUIDs that it is given",

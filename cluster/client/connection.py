@@ -42,7 +42,6 @@ from cluster.client.link import Link
 from cluster.client.notices import Notices
 from cluster.client.tls import TlsError
 from cluster.errors import ConfigError, ConnectionLostError
-from cluster.helpers.timeouts import time_limit
 from cluster.wire.frames import MOVE_RESTARTS, Dropped, Referral, TokenRenewed, Welcome
 
 ATTEMPT_TIMEOUT_S = 5.0
@@ -191,14 +190,14 @@ class ClientConnection:
         link = channel.link
         try:
             with contextlib.suppress(TimeoutError):
-                async with time_limit(timeout_s):
+                async with asyncio.timeout(timeout_s):
                     await channel.drain()
         finally:
             link = channel.link or link
             self.stop(closed(), goodbye=True, end_session=end_session)
         if link is not None:
             try:
-                async with time_limit(max(deadline - loop.time(), FLUSH_TIMEOUT_S)):
+                async with asyncio.timeout(max(deadline - loop.time(), FLUSH_TIMEOUT_S)):
                     await asyncio.shield(link.gone)
             except TimeoutError:
                 link.abort()

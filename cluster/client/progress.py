@@ -10,7 +10,6 @@ from typing import Self
 from cluster.client.channel import Channel
 from cluster.client.core.publishing import Offer
 from cluster.errors import OverloadedError, RejectedError
-from cluster.helpers.timeouts import time_limit
 from cluster.wire.frames import ACKNOWLEDGE_NONE, OVERLOADED
 
 
@@ -105,7 +104,7 @@ class Progress:
             self._waiter = asyncio.get_running_loop().create_future()
             acknowledged = publishing.acknowledged
             try:
-                async with contextlib.nullcontext() if seconds is None else time_limit(seconds):
+                async with contextlib.nullcontext() if seconds is None else asyncio.timeout(seconds):
                     await self._waiter
             except TimeoutError:
                 if publishing.acknowledged == acknowledged:  # otherwise the broker is only slow

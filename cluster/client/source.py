@@ -22,7 +22,6 @@ from cluster.client.notices import LOG
 from cluster.client.publisher import Acknowledge, PublishingClient
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError, RejectedError
 from cluster.helpers.duration import Duration, seconds_of
-from cluster.helpers.timeouts import time_limit
 from cluster.interest.announcement import Announcement, described, is_varying
 from cluster.interest.cards import encode_details
 from cluster.language.filter import Filter, parse
@@ -110,7 +109,7 @@ class Source:
             if self._channel.stopped:
                 raise ConnectionLostError("the client has been stopped", reason_code="closed")
             try:
-                async with time_limit(None if left_s == math.inf else left_s):
+                async with asyncio.timeout(None if left_s == math.inf else left_s):
                     await self._changed.wait()
             except TimeoutError:
                 break

@@ -6,7 +6,6 @@
     timestamps      parses and formats timestamps
     quantities      formats sizes, durations and counts
     log_once        logs a hint once per process
-    timeouts        a timeout that also works in a cancelled task
     turns           splits long work on an event loop into turns
     empty           shared empty containers, which save memory per client
     fast_paths      the switch with which tests turn off the fast paths

@@ -24,7 +24,6 @@ from actors.broker.storage.lease import ClusterEnded, find_coordinator
 from cluster.admin import Admin, Question
 from cluster.config import Config, LaneSettings
 from cluster.errors import KittiwakeError
-from cluster.helpers.timeouts import time_limit
 from cluster.messages import COORDINATOR_PEER, OPERATOR, Answer, Status
 from cluster.messages.documents import ClusterStatus
 from cluster.wire.codec import decode_message, encode_message
@@ -55,13 +54,13 @@ def admin_of(run: RunFile, *, config: Config | None = None) -> Admin:
         try:
             if config is not None and config.ray.address is not None:
                 with contextlib.suppress(_NotSent):
-                    async with time_limit(ANSWER_S):
+                    async with asyncio.timeout(ANSWER_S):
                         return await _ask(run, request, REACH_S)
                 try:
                     run = await asyncio.to_thread(_relocate, config, run)
                 except StoreError as error:
                     lookup_failure = f"; it may have moved, but the store cannot be asked: {error}"
-            async with time_limit(ANSWER_S):
+            async with asyncio.timeout(ANSWER_S):
                 return await _ask(run, request)
         except (TimeoutError, OSError) as error:
             if run.pid and not is_process(run):
@@ -150,7 +149,7 @@ async def _ask(run: RunFile, request: Question, reach_s: float | None = None) ->
 
     with contextlib.ExitStack() as cleanup:
         try:
-            async with time_limit(reach_s):
+            async with asyncio.timeout(reach_s):
                 cleanup.callback((await LaneSockets(settings).connect(make_protocol, run.host, run.port)).abort)
                 either: list[asyncio.Future[Any]] = [sent, answer]
                 await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)

@@ -20,7 +20,6 @@ from actors.broker.listener.acceptor import Acceptor
 from actors.broker.listener.certificate_files import load_authorities, load_certificate
 from cluster.config import LaneSettings, LaneTls
 from cluster.errors import ConfigError
-from cluster.helpers.timeouts import time_limit
 
 CONNECT_S = 5.0
 """Timeout for connecting to a peer process, including TLS. The kernel alone would wait two minutes for a dead host."""
@@ -91,7 +90,7 @@ class LaneSockets:
         return transport
 
     async def _connect(self, make: MakeProtocol, host: str, port: int) -> asyncio.Transport:
-        async with time_limit(CONNECT_S):
+        async with asyncio.timeout(CONNECT_S):
             if self._settings.tls is None:
                 return (await self._loop.create_connection(make, host, port))[0]
             (family, kind, protocol, _, address), *_ = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)

@@ -18,7 +18,6 @@ from actors.broker.storage.damage import damaged_files
 from actors.broker.storage.waiting import StoreWait
 from actors.broker.uplink.connection import Dialer, EndConnection, log, uptime_us
 from actors.broker.uplink.outbox_file import OutboxFile
-from cluster.helpers.timeouts import time_limit
 from cluster.output.folders import boot_id
 from cluster.uplink.dating import Now
 from cluster.uplink.ends import Destination, Source
@@ -96,7 +95,7 @@ class RunningUplink:
         if not (self._status.placed_reports or self._status.open_summaries):
             return
         with contextlib.suppress(TimeoutError):
-            async with time_limit(STOP_S):
+            async with asyncio.timeout(STOP_S):
                 await self._ask(self._machine.stop)
                 while self._status.connected and self._status.open_summaries + self._status.numbered:
                     self._turned.clear()

@@ -1,4 +1,4 @@
-"""Timeouts during the cleanup of a cancelled task, which `asyncio.timeout` gets wrong before Python 3.11.3."""
+"""Timeouts during the cleanup of a cancelled task."""
 
 import asyncio
 import contextlib
@@ -8,7 +8,6 @@ import pytest
 
 from cluster.client import connect
 from cluster.errors import ConnectionLostError
-from cluster.helpers.timeouts import time_limit
 from tests.support.brokers.edge import edge_broker
 
 
@@ -16,21 +15,6 @@ async def be_cancelled():
     asyncio.current_task().cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await asyncio.Future()
-
-
-def test_a_limit_expires_in_a_cancelled_task_and_hides_no_new_cancellation():
-    async def main():
-        await be_cancelled()
-        with pytest.raises(TimeoutError):
-            async with time_limit(0):
-                await asyncio.Future()
-        for seconds in (0, 60):
-            asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
-            with pytest.raises(asyncio.CancelledError):
-                async with time_limit(seconds):
-                    await asyncio.Future()
-
-    asyncio.run(main())
 
 
 def test_close_returns_at_its_timeout_in_a_cancelled_task(tmp_path):
