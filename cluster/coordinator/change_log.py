@@ -8,6 +8,7 @@ are logged, because their values can be secret.
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import batched
 from typing import Final
 
 from msgspec import DecodeError, Struct, json
@@ -74,8 +75,8 @@ class ChangeLog:
         if stored.operation != self._operation:
             changes += [_describe_operation(one) for one in operations if one.number > self._operation]
             self._operation = stored.operation
-        for first in range(0, len(changes), CHANGES_PER_LINE):
-            log_change(self._shared, by, "; ".join(changes[first : first + CHANGES_PER_LINE]))
+        for line in batched(changes, CHANGES_PER_LINE):
+            log_change(self._shared, by, "; ".join(line))
 
     def forwarding(self, request: OperatorRequest) -> None:
         """Log a deletion or a disconnect before it begins, because a crash would lose the line with its result."""

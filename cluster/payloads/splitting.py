@@ -5,6 +5,7 @@ element, and several JSON objects in a row count as a list. With a `root`, the l
 rest of the payload is the *envelope* that its readings share.
 """
 
+from itertools import batched
 from typing import Any, NamedTuple
 
 from cluster.language.cut_lists import is_in_list
@@ -57,7 +58,7 @@ def divided(whole: dict[str, Value], measured: set[str], capacity: int) -> list[
     own = [(name, value) for name, value in whole.items() if name != PART and (name in measured or is_in_list(name))]
     shared = {name: value for name, value in whole.items() if name not in measured and not is_in_list(name)}
     size = max(capacity * 15 // 16 - len(shared) - 2, 1)  # roles and gateways add attributes, and 2 are added here
-    parts = [dict(own[at : at + size]) for at in range(0, len(own), size)]
+    parts = [dict(batch) for batch in batched(own, size)]
     # CUT counts the values in the other parts, so that privacy rules and `all` treat each part as incomplete.
     return [
         shared | one | {CUT: len(own) - len(one)} | ({PART: number} if number > 1 else {})

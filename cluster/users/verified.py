@@ -6,6 +6,7 @@ written to disk, where it would be much faster to crack than the users file.
 
 from collections import OrderedDict
 from collections.abc import Iterable
+from itertools import batched
 
 from cluster.messages import PasswordsVerified, Peer, Send
 
@@ -25,4 +26,4 @@ class VerifiedPasswords(OrderedDict[bytes, None]):
 
     def copy_to(self, peer: Peer) -> list[Send]:
         known = list(self)
-        return [Send(peer, PasswordsVerified(known[at : at + PER_MESSAGE])) for at in range(0, len(known), PER_MESSAGE)]
+        return [Send(peer, PasswordsVerified(list(batch))) for batch in batched(known, PER_MESSAGE)]

@@ -11,7 +11,7 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import chain, filterfalse, islice, repeat
+from itertools import batched, chain, filterfalse, repeat
 from operator import attrgetter, itemgetter
 from typing import Any
 
@@ -205,6 +205,4 @@ def _pop_all[T](rows: dict[T, Any], keys: Iterable[T]) -> list[Any]:
 
 
 def _chunks[T](rows: Iterable[T]) -> Iterator[list[T]]:
-    remaining = iter(rows)
-    while chunk := list(islice(remaining, ROWS_PER_WRITE)):
-        yield chunk
+    return map(list, batched(rows, ROWS_PER_WRITE))

@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from datetime import UTC, tzinfo
+from itertools import batched
 from typing import Any
 
 import msgspec
@@ -103,9 +104,8 @@ class AlertmanagerDestination(WebhookDestination):
             self._is_first_round = False
         # An alarm that changed lately and is not firing may have just ended, even if the search still lists it.
         names = [*(self._firing.keys() | (unmuted.keys() - changed_last_round))]
-        for first in range(0, len(names), ALERTS_PER_REQUEST):
+        for batch in batched(names, ALERTS_PER_REQUEST):
             async with self._posting:
-                batch = names[first : first + ALERTS_PER_REQUEST]
                 unchanged = [name for name in batch if name not in self._changed_this_round]
                 await self._fire_or_resolve({name: unmuted.get(name) for name in unchanged})
         if not names:
@@ -113,10 +113,8 @@ class AlertmanagerDestination(WebhookDestination):
         await self._repeat_ends()
 
     async def _repeat_ends(self) -> None:
-        identities = [*self._ended]
-        for first in range(0, len(identities), ALERTS_PER_REQUEST):
+        for batch in batched([*self._ended], ALERTS_PER_REQUEST):
             async with self._posting:
-                batch = identities[first : first + ALERTS_PER_REQUEST]
                 await self._post([self._ended[one][0] for one in batch if one in self._ended])
         # Ends expire only after a successful round, so they outlast a longer outage.
         self._ended = {one: end for one, end in self._ended.items() if end[1] > time.monotonic()}

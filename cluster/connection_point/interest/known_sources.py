@@ -13,6 +13,7 @@ tick. If urgent work falls a second behind, every source is answered as wanted, 
 from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import batched
 
 from cluster.connection_point.interest.peers import Peers
 from cluster.connection_point.interest.wishes import Wish, Wishes, decoded
@@ -251,8 +252,8 @@ class KnownSources:
                 wanted.append(conjunction)
             yield CHECK_US
         answer = WANTS_NOTHING
-        for start in range(0, len(wanted), MERGED_AT_ONCE):
-            answer = with_filter(announced.basis, answer, chunk := tuple(wanted[start : start + MERGED_AT_ONCE]))
+        for chunk in batched(wanted, MERGED_AT_ONCE):
+            answer = with_filter(announced.basis, answer, chunk)
             yield MERGE_US * len(chunk)
         self._set_answer(source, answer)
 

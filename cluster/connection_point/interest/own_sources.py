@@ -11,6 +11,7 @@ import heapq
 from collections import Counter, deque
 from dataclasses import dataclass, field
 from functools import partial, reduce
+from itertools import batched
 
 from msgspec.structs import replace
 
@@ -377,6 +378,5 @@ def _refusal(frame: Advertise, error: FilterError | RefusedError) -> InterestCha
 
 
 def _messages(announced: list[AnnouncedSource], withdrawn: dict[int, bool]) -> list[SourcesChanged]:
-    starts = range(0, len(announced), ANNOUNCED_AT_ONCE)
     first = [SourcesChanged([], withdrawn)] if withdrawn else []
-    return first + [SourcesChanged(announced[start : start + ANNOUNCED_AT_ONCE], {}) for start in starts]
+    return first + [SourcesChanged(list(batch), {}) for batch in batched(announced, ANNOUNCED_AT_ONCE)]

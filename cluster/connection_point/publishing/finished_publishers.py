@@ -22,6 +22,7 @@ crashed without a persistent MQTT session of it, or if the announcement was lost
 """
 
 from collections.abc import Callable
+from itertools import batched
 
 from cluster.connection_point.publishing.outcomes import OutcomeCounters
 from cluster.connection_point.retained.store import RetainedStore
@@ -101,6 +102,6 @@ class FinishedPublishers:
         for instance in finished:
             del self._waiting[instance]
             self._retained.finish(*instance)
-        for at in range(0, len(finished), PER_MESSAGE):
-            message = PublishersFinished(finished[at : at + PER_MESSAGE])
+        for batch in batched(finished, PER_MESSAGE):
+            message = PublishersFinished(list(batch))
             self._out += [Send(Peer(EXIT_POINT, slot), message) for slot in view.exit_points]

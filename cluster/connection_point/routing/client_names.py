@@ -6,6 +6,7 @@ up, because the exit point may have restarted. So are the subscriptions that use
 """
 
 from collections.abc import Iterable
+from itertools import batched
 
 from cluster.messages import EXIT_POINT, Instruction, NameClients, Peer, Send
 
@@ -63,9 +64,7 @@ class ClientNames:
     def _send(
         self, peers: Iterable[Peer], names: list[tuple[int, str]], ended: list[int], out: list[Instruction]
     ) -> None:
-        messages = [
-            NameClients(names[at : at + NAMES_PER_MESSAGE], []) for at in range(0, len(names), NAMES_PER_MESSAGE)
-        ]
+        messages = [NameClients(list(batch), []) for batch in batched(names, NAMES_PER_MESSAGE)]
         if ended:
             messages.append(NameClients([], ended))
         out += [Send(peer, message) for peer in peers for message in messages]

@@ -12,7 +12,7 @@ import sqlite3
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
-from itertools import islice, pairwise, starmap
+from itertools import batched, pairwise, starmap
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
@@ -284,9 +284,8 @@ class DeviceIndex:
         return {slot: OutputPosition(*rest) for slot, *rest in self._execute("select * from upto")}
 
     def add(self, sightings: Iterable[Sighting]) -> None:
-        rest = iter(sightings)
         nodes: dict[tuple[str, str], set[str]] = {}  # the Sparkplug edge nodes with news, and the names in their deaths
-        while batch := list(islice(rest, BATCH_ROWS)):
+        for batch in map(list, batched(sightings, BATCH_ROWS)):
             self._add(batch)
             for one in batch:
                 if node := edge_node_of(topic := _topic_of(one)):
