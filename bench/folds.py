@@ -74,7 +74,7 @@ GAP_US = 1000
 ROUND_US = 50_000
 """How often the rules' clock advances, in microseconds, as in a connection point."""
 
-Matches = list[tuple[RuleInput, dict[str, Any]]]
+type Matches = list[tuple[RuleInput, dict[str, Any]]]
 
 
 def readings(count: int, keys: int, seed: int, *, has_time: bool = False) -> Matches:

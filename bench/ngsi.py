@@ -34,7 +34,7 @@ CONNECTIONS = 32
 BATCH = 100
 _values = itertools.count()
 
-Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class Arrivals:

@@ -48,7 +48,7 @@ WAKES: Final = 1000.0
 Sizes = Mapping[str, int]
 """The process count of every layer, plus the partition count under `grid.PARTITIONS` if matchers have copies."""
 
-Coefficients = dict[str, dict[str, float]]
+type Coefficients = dict[str, dict[str, float]]
 """The fitted costs, by layer and coefficient name, in seconds per unit of work (such as one publication)."""
 
 NAMES: Final[dict[str, tuple[str, ...]]] = {

@@ -63,7 +63,7 @@ WAIT_S: Final = 1.0
 POINTS: Final = 4000
 """Maximum number of points plotted for one replay. Longer recordings are downsampled."""
 
-Intervals = Iterable[tuple[float, Signals]]
+type Intervals = Iterable[tuple[float, Signals]]
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,7 @@ from cluster import connect
 
 GROUPS = 10
 Reading = dict[str, Any]
-Receive = Callable[[Reading], None]
+type Receive = Callable[[Reading], None]
 
 
 def reading(publisher: int, n: int) -> Reading:

@@ -46,7 +46,7 @@ NORMAL_S = 30.0
 NORMAL_FACTOR, NORMAL_MS = 2.0, 20.0
 GROWTH, GROWTH_MB = 0.05, 16.0
 
-Samples = list[tuple[float, dict[str, float]]]
+type Samples = list[tuple[float, dict[str, float]]]
 
 
 def acknowledgements(batches: Batches, publishers: int, total: int) -> tuple[Floats, Floats]:

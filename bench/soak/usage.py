@@ -14,7 +14,7 @@ GROWTH_MAX = 0.05
 """A total has levelled off if its median grows by less than this from the third quarter to the fourth."""
 TOTALS = ("memory_mb", "descriptors", "disk_mb")
 
-Sample = Mapping[str, float]
+type Sample = Mapping[str, float]
 
 
 def sample(launcher: int, folders: Sequence[Path]) -> Sample:

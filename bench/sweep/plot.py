@@ -8,7 +8,7 @@ from typing import Any
 from bench.sweep.report import Results
 from bench.sweep.size import Size, parse_size
 
-Sweeps = Mapping[int, Results]
+type Sweeps = Mapping[int, Results]
 """Results by number of subscriptions."""
 
 

@@ -17,7 +17,7 @@ from cluster.language.polygon_input import coordinate_problem, polygons_in
 from cluster.language.values import plain_value
 from cluster.payloads.text import PADDING
 
-Remark = Callable[[str], object]
+type Remark = Callable[[str], object]
 """Receives a line that the user should see."""
 
 _BINARY_FORMATS = {

@@ -9,7 +9,7 @@ import msgspec
 from cluster.connection_point.journal import Recovered, RemoveRetained, SaveRetained
 from cluster.wire.mqtt_state import WILL_BIT, DetachedPublication, GuestLogin, login_time_of
 
-PublicationId = tuple[str, int, int]
+type PublicationId = tuple[str, int, int]
 """(publisher, instance, sequence)."""
 
 

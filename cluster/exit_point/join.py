@@ -40,7 +40,7 @@ class NotificationShare(NamedTuple):
     """The notifications as packed arrays: the fields `run` to `numbers` of the Deliver message."""
 
 
-Joined = tuple[dict[int, int], list[NotificationShare]]
+type Joined = tuple[dict[int, int], list[NotificationShare]]
 """A batch's merged results: the number of delivered publications by run index, and each connection point's share."""
 
 

@@ -58,7 +58,7 @@ def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[st
     return attributes
 
 
-HitColumns = Result | MatcherHits
+type HitColumns = Result | MatcherHits
 """One matcher's matches for a batch, as packed arrays: from its message, or from the matched output."""
 
 

@@ -34,7 +34,7 @@ NOBODY: Final = KindTest("no source is selected", "null")
 """A test that no reading passes."""
 _USUAL_NAMES: Final = ("station", "sensor", "device", "id")
 
-_Identity = tuple[str, Scalar]
+type _Identity = tuple[str, Scalar]
 """A fixed attribute and its value, by which a source's readings are recognised."""
 
 

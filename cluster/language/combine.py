@@ -24,7 +24,7 @@ from cluster.language.normal import (
 )
 
 Atoms = tuple[AnyAtom, ...]
-_Value = bool | int | float | str
+type _Value = bool | int | float | str
 _RANK = {bool: 0, int: 1, float: 1, str: 2}
 
 

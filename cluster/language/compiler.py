@@ -43,7 +43,7 @@ from cluster.language.variables import ContextName, bound_predicate, variables_o
 Attributes = Mapping[str, Any]
 Memory = Any
 """What a rule keeps of a key's earlier readings. Only a RuleFunction reads it."""
-Evaluator = Callable[[Attributes, Memory], Any]
+type Evaluator = Callable[[Attributes, Memory], Any]
 
 _ELEMENT = "\0element"  # the name under which a comparison sees a list's current element
 _lower = lru_cache(64)(str.lower)  # `any(tags) == lower(text)` would otherwise convert the text for each element

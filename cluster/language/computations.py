@@ -56,7 +56,7 @@ _EXPANDED_MAX = 64  # conjunctions that `any(tags) in (...)` may expand to
 _NEGATED = {"<": ">=", "<=": ">", ">": "<=", ">=": "<", "==": "!=", "!=": "=="}
 _ELEMENT = "\0each"
 
-_Summary = Callable[[list[Any]], dict[str, Any]]
+type _Summary = Callable[[list[Any]], dict[str, Any]]
 
 
 class Computation(NamedTuple):

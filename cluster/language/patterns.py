@@ -23,7 +23,7 @@ OPERATORS = ("starts_with", "ends_with", "contains", "like", MATCHES)
 
 _ANY_ONE = None  # represents the `_` wildcard in a parsed segment
 _SHORT_SEGMENT = 64  # characters
-_Piece = list[str | None]
+type _Piece = list[str | None]
 _WITHOUT_ANY_ONE = re.compile(r"(?:[^\\_]++|\\[%_\\])*+")
 _TEXT_OR_SIGN = re.compile(r"([^\\%]+)|\\(.)|%")
 

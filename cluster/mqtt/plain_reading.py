@@ -26,7 +26,7 @@ PUBACK_BYTES = 4
 READING_HEADS = b"\x30", b"\x32"
 """The first byte of an unretained PUBLISH with QoS 0 and with QoS 1."""
 
-PlainPublish = tuple[PublishPacket, dict[str, Value], bytes]
+type PlainPublish = tuple[PublishPacket, dict[str, Value], bytes]
 """A packet, its attributes and its encoded publication."""
 
 _HEADS = {0x30 | qos << 1 | retain: (head, qos, retain) for head, (qos, retain) in PLAIN_HEADS.items() if qos < 2}

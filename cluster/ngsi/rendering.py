@@ -8,7 +8,7 @@ import msgspec
 from cluster.ngsi.changes import Change
 from cluster.ngsi.entity import EXPIRES, Attribute, Entity, Metadata
 
-Form = Literal["normalized", "keyValues", "values", "unique"]
+type Form = Literal["normalized", "keyValues", "values", "unique"]
 
 
 def selected(entity: Entity, names: Sequence[str]) -> dict[str, Attribute]:

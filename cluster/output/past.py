@@ -43,7 +43,7 @@ BATCH_ROWS, BATCHES = 512, 8
 
 _SCALARS = ["offset", "slot", "epoch", "publisher", "instance", "sequence", "time_accepted", "time_released"]
 _STAMPS = ["offset", "epoch", "time_released"]
-_Keys = np.ndarray[Any, Any]
+type _Keys = np.ndarray[Any, Any]
 
 
 class _ReplacedError(Exception):

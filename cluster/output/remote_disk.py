@@ -11,7 +11,7 @@ from typing import Any
 
 import pyarrow.fs as pafs
 
-FileVersion = tuple[int, int | None]
+type FileVersion = tuple[int, int | None]
 """A file's size in bytes, and the time of its last change in nanoseconds."""
 
 

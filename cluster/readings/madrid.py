@@ -102,7 +102,7 @@ class _File:
 
 
 _Row = tuple[int, int, int, date, str]  # line number, station, magnitude, day, the line
-_Stations = dict[int, Publication]  # the attributes of each station, by its number
+type _Stations = dict[int, Publication]  # the attributes of each station, by its number
 _Series = tuple[Publication, str, list[float | None]]  # shared attributes, quantity, a value for each hour
 
 

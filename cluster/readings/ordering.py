@@ -15,7 +15,7 @@ from cluster.readings.source import Publication
 CHUNK_READINGS: Final = 100_000
 BLOCK_READINGS: Final = 256
 
-Timed = tuple[float, int, Publication]
+type Timed = tuple[float, int, Publication]
 """A reading with its sort key: (timestamp, index in the source, publication)."""
 
 

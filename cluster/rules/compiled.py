@@ -50,7 +50,7 @@ from cluster.rules.windows import (
 
 Attributes = Mapping[str, Any]
 Memory = list[Accumulator]
-Evaluator = Callable[[Attributes, Memory], Any]
+type Evaluator = Callable[[Attributes, Memory], Any]
 
 INSIDE = "\0inside"
 """The attribute in which `zone_alarm.py` passes the value of `in_zone` for one zone."""

@@ -50,7 +50,7 @@ The jump is measured from the key's time. It is accepted if the broker's clock o
 CLOCK_SIZE, BUFFERED_SIZE = 500, 120
 """Estimated memory in bytes of a key's clock, and of a reading's entry in the key's buffer."""
 
-Buffered = tuple[int, str, int, int, RuleInput, bool]
+type Buffered = tuple[int, str, int, int, RuleInput, bool]
 """A buffered reading: its time, publisher, instance and sequence, the reading, and whether it has a usable value."""
 
 

@@ -34,7 +34,7 @@ _OPERATORS = {"==": operator.eq, "<": operator.lt, "<=": operator.le, ">": opera
 _MAPS = {"number": ("numbers", "integers"), "string": ("strings",), "bool": ("flags",)}
 _FIELDS = {"integers": "i", "strings": "s", "flags": "b"}
 
-_Value = Callable[[str], Column]
+type _Value = Callable[[str], Column]
 """Returns a value as one of the log's maps has it or, for "nulls", whether it is null."""
 
 

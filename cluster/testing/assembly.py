@@ -75,7 +75,7 @@ from cluster.testing.matched_disk import MatchedDisk
 from cluster.testing.session_disk import SessionDisk
 from cluster.users.gate import PasswordCheck
 
-ClientOutput = Callable[[Peer, int, bytes | None], None]
+type ClientOutput = Callable[[Peer, int, bytes | None], None]
 """A callback with a connection point, a connection number, and the bytes to send, or None to close it."""
 
 

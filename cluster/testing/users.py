@@ -9,7 +9,7 @@ import yaml
 
 from cluster.users.document import UsersDocument, users_from
 
-LocalUsers = str | Path | Mapping[str, Any]
+type LocalUsers = str | Path | Mapping[str, Any]
 """The path of a users file, or its contents as nested dicts."""
 
 

@@ -50,7 +50,7 @@ PLAIN: Final = re.compile("[A-Za-z_][A-Za-z0-9_.-]*")
 WORDS: Final = frozenset(("true", "false", "yes", "no", "on", "off", "null", "y", "n"))
 LOADER: Final[Any] = yaml.CSafeLoader if yaml.__with_libyaml__ else yaml.SafeLoader
 
-Parsed = dict[str, Any] | list[Any] | tuple[str, str] | None
+type Parsed = dict[str, Any] | list[Any] | tuple[str, str] | None
 """A YAML value without its formatting. A scalar is a (tag, text) pair."""
 
 

@@ -28,9 +28,9 @@ from cluster.payloads.mapping import child
 from cluster.payloads.senml import resolve_pack
 from cluster.payloads.text import PADDING, repaired_json, to_text
 
-Root = tuple[str, ...]
+type Root = tuple[str, ...]
 """The path of keys to the part of a payload that contains the readings."""
-Stated = dict[str, list[Any]]
+type Stated = dict[str, list[Any]]
 """All values found in a payload, by attribute name. Objects and lists are kept as they were decoded."""
 
 _Members = dict[str, msgspec.Raw]

@@ -37,7 +37,7 @@ _CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029]")
 _SLICE = re.compile(r"(connection_point|access_point|matcher|exit_point) \d+")
 _VARIABLE = re.compile(r"""\d+|(?<!\w)'[^']{0,300}'|"[^"]{0,300}\"""")
 
-_Line = tuple[str, int, str]
+type _Line = tuple[str, int, str]
 """The logger's name, the level and the message."""
 
 log = logging.getLogger("kittiwake")

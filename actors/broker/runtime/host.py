@@ -13,7 +13,7 @@ from actors.broker.runtime.start import start_role
 from cluster.config import Config
 from cluster.messages import Peer
 
-SliceKey = tuple[Peer, int]
+type SliceKey = tuple[Peer, int]
 """A slice and its incarnation. Two incarnations of one slice can briefly meet in one process."""
 
 

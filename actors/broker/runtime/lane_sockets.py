@@ -39,7 +39,7 @@ REASONS_LOGGED = 100
 
 log = logging.getLogger("kittiwake")
 
-MakeProtocol = Callable[[], asyncio.Protocol]
+type MakeProtocol = Callable[[], asyncio.Protocol]
 
 
 class LaneSockets:

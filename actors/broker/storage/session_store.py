@@ -91,7 +91,7 @@ CREATE TABLE IF NOT EXISTS births (key BLOB NOT NULL PRIMARY KEY, record BLOB NO
 
 _IN_LIST = f"IN ({', '.join('?' * ROWS_PER_STATEMENT)})"
 
-PutRows = Callable[[sqlite3.Connection, Table, Sequence[Row]], None]
+type PutRows = Callable[[sqlite3.Connection, Table, Sequence[Row]], None]
 
 log = logging.getLogger("kittiwake")
 

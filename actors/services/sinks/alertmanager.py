@@ -34,7 +34,7 @@ SKEW_S = 10.0
 REPEAT_ENDS_S, REPEATED_ENDS_MAX = 300.0, 50_000
 """For how long ends are repeated, and how many. A restart of Alertmanager loses those that it has not passed on."""
 
-Alert = dict[str, Any]
+type Alert = dict[str, Any]
 
 
 def _identity(alert: Alert) -> str:

@@ -40,7 +40,7 @@ HISTORY_LAG_S = 10.0
 HISTORY_WAIT_LIMIT_S = 1.0
 """How long the map waits for historical readings to load before it shows the result of a new query."""
 
-ClusterState = Literal["connecting", "connected", "unreachable", "refused"]
+type ClusterState = Literal["connecting", "connected", "unreachable", "refused"]
 
 
 class Feed:

@@ -44,7 +44,7 @@ IN_FORCE_S = 30.0
 """How long to wait until every connection point has applied a change to the users."""
 POLL_S = 0.1
 
-Edit = Callable[[str, str], str]
+type Edit = Callable[[str, str], str]
 """A function from the users file's text and name to its new text. Raises KittiwakeError to cancel the change."""
 
 

@@ -58,7 +58,7 @@ READINGS = 100_000
 TERMINAL_S, LOG_S = 0.25, 5.0  # interval between progress updates
 
 Connect = Callable[..., AbstractAsyncContextManager[Any]]
-Show = Callable[[str], None]
+type Show = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,7 @@ ADVICE: Final = {
     "include_dir": "Mosquitto ignores include_dir in an included file",
 }
 
-Sections = dict[str, dict[str, Any]]
+type Sections = dict[str, dict[str, Any]]
 
 
 def convert_limits(options: list[Line], listeners: list[Listener], report: Report) -> Sections:

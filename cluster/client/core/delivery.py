@@ -70,7 +70,8 @@ class _Ended(msgspec.Struct):
 
 
 _ended = msgspec.msgpack.Decoder(_Ended)
-_DurableRoute = tuple[tuple[int, ...], tuple[Inbox, ...], Claims]  # subscription ids, their queues, and their claims
+type _DurableRoute = tuple[tuple[int, ...], tuple[Inbox, ...], Claims]
+"""Subscription ids, their queues, and their claims."""
 
 
 class Delivery:

@@ -52,8 +52,8 @@ RESTORES_IN_FLIGHT = 64
 NO_NUMBER = -1
 """The subscription number of a request that concerns no subscription."""
 
-ContextValue = bool | int | float | str
-FixedFrame = AwaitSources | CheckFit | Define | EmitState | ListSources | SetAside | SetContext | Unpublish
+type ContextValue = bool | int | float | str
+type FixedFrame = AwaitSources | CheckFit | Define | EmitState | ListSources | SetAside | SetContext | Unpublish
 """A frame that is the same each time that its request is sent, unlike Subscribe."""
 Kind = Literal[
     "open",

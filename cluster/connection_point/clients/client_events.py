@@ -27,7 +27,7 @@ from cluster.wire.results import CLIENT_EVENTS, fact_attributes, reserved_names
 QUEUED_MAX = 50_000
 BATCH_EVENTS = 256
 
-PublishBatch = Callable[[int, int, list[bytes], Callable[[], None]], None]
+type PublishBatch = Callable[[int, int, list[bytes], Callable[[], None]], None]
 """Takes the publisher's instance, the first sequence, the publications and a callback for their acknowledgement."""
 
 

@@ -31,7 +31,7 @@ MERGED_BYTES = 64 << 10
 _FIRST_RUN = bytes(4)  # the `run` column of a single notification
 
 Names = list[tuple[str, int, int]]
-SessionShare = tuple[int, Chunk, list[int], Sequence[int]]
+type SessionShare = tuple[int, Chunk, list[int], Sequence[int]]
 """(session number, its notifications, the indexes in the Deliver message of their runs, and of their publications)."""
 
 

@@ -18,7 +18,7 @@ from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import EXIT_POINT, Deliver, Delivered, Peer, Send
 
-Token = tuple[int, int]
+type Token = tuple[int, int]
 """Identifies a delivery to acknowledge, as (exit point's slot, delivery id)."""
 
 

@@ -35,7 +35,7 @@ CONNACK_WAIT_MS: Final = 30_000
 """How long a will can hold back a CONNACK. The will may itself be waiting for space in that device's queue."""
 
 Action = Callable[[], None]
-NoticeId = tuple[int, int]
+type NoticeId = tuple[int, int]
 """The slot of a notice's sender, and the notice's number."""
 
 

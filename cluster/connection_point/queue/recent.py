@@ -28,7 +28,7 @@ RUN_BYTES = 200
 Columns = tuple[list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
 """The columns of a notification batch that the history keeps: `runs`, `run`, `sequence`, `matches`, `numbers`."""
 
-HistoryEntry = tuple[int, int, str, int, list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
+type HistoryEntry = tuple[int, int, str, int, list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
 """One batch of sent or dropped notifications in the history.
 
 The fields are the session, the notifications sent to it so far (0 for a drop), the drop reason, the size, and the

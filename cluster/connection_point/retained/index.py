@@ -45,7 +45,7 @@ Each page of a search repeats the merge, so for larger lists one scan of the sto
 _NO_TOPIC, _DEEP = 0, LEVELS_MAX + 1  # the depths that stand for no topic, and for more than LEVELS_MAX levels
 _NONE: Set[EntryId] = frozenset()
 
-Alternatives = list[Set[EntryId]]
+type Alternatives = list[Set[EntryId]]
 """Sets of publication ids whose union contains every match."""
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from cluster.messages import AboutRetained
 from cluster.messages.ids import first_number
 
-SendTo = Callable[[int, AboutRetained], None]
+type SendTo = Callable[[int, AboutRetained], None]
 
 
 class RetainedPeers:

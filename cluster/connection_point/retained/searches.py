@@ -36,7 +36,7 @@ PAGE_BYTES = 32 << 10
 """The payload size at which a page of results is full."""
 PAGE_LOOKS = 20_000
 """The number of retained messages scanned after which a page of results is sent even if it is not full."""
-Asker = tuple[int, int]
+type Asker = tuple[int, int]
 """(session number, subscription number)."""
 
 

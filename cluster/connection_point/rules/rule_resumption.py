@@ -21,7 +21,7 @@ from cluster.errors import FilterError
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.rules.subscription import read_subscription
 
-_Action = Callable[[RuleSubscription[Session]], None]
+type _Action = Callable[[RuleSubscription[Session]], None]
 _moved = msgspec.msgpack.Decoder(dict[int, MovedRule]).decode
 
 

@@ -8,7 +8,7 @@ from cluster.connection_point.queue.outbox import REASONS
 from cluster.messages.sessions import Deletion
 from cluster.rules import skips
 
-Counters = dict[str, int]
+type Counters = dict[str, int]
 
 DROPPED_FOR = {reason: f"dropped_{reason.removeprefix('drop_')}" for reason in REASONS}
 """The counter name for each reason to drop a notification. The counter `dropped` is their sum."""

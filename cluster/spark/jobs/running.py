@@ -27,7 +27,7 @@ from cluster.spark.segments import replanning
 from cluster.spark.session import is_connect
 from cluster.spark.storage import spark_path
 
-Show = Callable[[str], None]
+type Show = Callable[[str], None]
 
 JOBS: dict[str, ModuleType] = {
     "series": series,

@@ -100,7 +100,7 @@ class Alarm(msgspec.Struct):
     """For a zone alarm, the name of the zone, or else the position."""
 
 
-Locator = Callable[[Alarm, AlarmResult], Alarm]
+type Locator = Callable[[Alarm, AlarmResult], Alarm]
 """Adds the place of a result to its alarm."""
 
 

@@ -32,7 +32,7 @@ REPLAY_S = 7 * 24 * HOUR_S
 RECENT_TIMES = 9
 """The number of latest readings from which a station's current reporting interval is taken."""
 
-HoursNeeded = Mapping[int, int]
+type HoursNeeded = Mapping[int, int]
 """For each averaging period in hours, the minimum number of hours that must have data."""
 
 

@@ -44,7 +44,7 @@ class Acknowledgement(NamedTuple):
         return severity_rank(severity) <= severity_rank(acknowledged)
 
 
-Records = dict[Occurrence | PrintedOccurrence | Activation, dict[RecordId, Acknowledgement]]
+type Records = dict[Occurrence | PrintedOccurrence | Activation, dict[RecordId, Acknowledgement]]
 
 
 def _names(start: AlarmResult) -> tuple[Occurrence, PrintedOccurrence, Activation]:

@@ -82,7 +82,7 @@ class _Point:
         self.accepted_s = min(self.accepted_s, other.accepted_s)
 
 
-_Points = dict[tuple[int, str | None], _Point]
+type _Points = dict[tuple[int, str | None], _Point]
 """Points by the number of their step, and their state. Numbers have the state None."""
 
 

@@ -12,7 +12,7 @@ from cluster.payloads.device_messages import FALLBACKS, device_name
 REUSED_TIMES: Final = 50
 """A pass over the index is reused for this many times its duration, which bounds the cost of a large fleet."""
 
-Groupings = dict[tuple[str, ...], tuple[float, dict[Values, list[str]]]]
+type Groupings = dict[tuple[str, ...], tuple[float, dict[Values, list[str]]]]
 """The results of `DeviceIndex.by_values`, each with the monotonic time at which it expires."""
 
 

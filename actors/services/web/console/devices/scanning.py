@@ -35,7 +35,7 @@ STEP_ROWS = 100_000
 STEP_BYTES: Final = 32 << 20
 """The maximum rows of one step, and their approximate maximum size in memory."""
 
-_Numbers = np.ndarray[Any, Any]
+type _Numbers = np.ndarray[Any, Any]
 _MARK: Final = r'^(?P<mark>..\{"about":.*\n)'
 """The part of a content before its payload, if it has the mark that `about_of` reads."""
 _RESULTS: Final = tree_of_text(f"exists {DERIVED_ATTRIBUTE}")

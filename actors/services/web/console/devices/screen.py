@@ -108,7 +108,7 @@ class DeviceAlarm(NamedTuple):
     tested: Sequence[str]  # the attributes that its rule tests
 
 
-DeviceAlarms = tuple[dict[str, list[DeviceAlarm]], str]
+type DeviceAlarms = tuple[dict[str, list[DeviceAlarm]], str]
 """Each device's active alarms, most severe first, and a note if they are not up to date."""
 
 
