@@ -321,7 +321,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         "publications_per_second": round(len(sent) / (last - begin), 1),
         "notifications_per_second": round(len(delay) / (last - begin), 1),
         "notifications_per_publication": round(len(delay) / max(len(sent), 1), 3),
-        "ids_per_notification": round(float(oracle[0].sum() / max((oracle[0] > 0).sum(), 1)), 2),
+        "ids_per_notification": round(int(oracle[0].sum()) / max(int((oracle[0] > 0).sum()), 1), 2),
         "delay_ms": {
             "p50": _quantile(delay, 0.5),
             "p99": _quantile(delay, 0.99),

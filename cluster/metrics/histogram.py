@@ -35,8 +35,8 @@ class Histogram:
         some = np.array(values, np.int64)
         weights = np.array(counts, np.int64)
         places = np.searchsorted(self._array, some)
-        for place, count in enumerate(np.bincount(places, weights).tolist()):
-            self._counts[place] += int(count)
+        for place, total in enumerate(np.bincount(places, weights).tolist()):
+            self._counts[place] += int(total)
         self._sum += float(some @ weights)
 
     def add_ages(self, times: Iterable[int], now: int) -> None:

@@ -189,9 +189,12 @@ def _comments(part: str) -> list[str]:
     gaps, last = [], 0
     whole = f"key{part}"
     for token in yaml.scan(whole, Loader=LOADER):
-        if token.start_mark.index > last:
-            gaps.append(whole[last : token.start_mark.index])
-        last = max(last, token.end_mark.index)
+        start, end = token.start_mark, token.end_mark
+        assert start is not None, "the scanner marks every token"
+        assert end is not None
+        if start.index > last:
+            gaps.append(whole[last : start.index])
+        last = max(last, end.index)
     return [line[line.index("#") :].rstrip() for gap in gaps for line in gap.splitlines() if "#" in line]
 
 

@@ -69,7 +69,8 @@ def ranges(first: Column, counts: Column) -> Column:
     if not len(counts):
         return np.zeros(0, np.int64)
     ends = np.cumsum(counts, dtype=np.int64)
-    return np.arange(ends[-1]) + np.repeat(first - (ends - counts), counts)
+    ranges: np.ndarray = np.arange(ends[-1]) + np.repeat(first - (ends - counts), counts)
+    return ranges
 
 
 def gather(payload: bytes | memoryview, offsets: Column, chosen: Column) -> bytes:

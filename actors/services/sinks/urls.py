@@ -30,7 +30,7 @@ _RUN = 6
 def is_refused(address: str, networks: Sequence[Network] = REFUSED_NETWORKS) -> bool:
     """Return whether an IP address, or the IPv4 address that it embeds, is in one of the networks."""
     parsed = ipaddress.ip_address(address.partition("%")[0])
-    if parsed.version == 6 and (parsed.ipv4_mapped is not None or parsed in _NAT64):
+    if isinstance(parsed, ipaddress.IPv6Address) and (parsed.ipv4_mapped is not None or parsed in _NAT64):
         parsed = ipaddress.IPv4Address(parsed.packed[-4:])
     return any(parsed in network for network in networks)
 

@@ -92,7 +92,7 @@ class Scanner:
                 for group in range(parquet.num_row_groups if TIME in names else 0):
                     times = parquet.read_row_group(group, [TIME])[TIME].drop_null()
                     times = integers(times.cast(ARROW_TYPES["timestamp"], safe=False))
-                    if not len(times) or not is_wanted(times.min(), times.max()):
+                    if not len(times) or not is_wanted(int(times.min()), int(times.max())):
                         continue
                     batch_rows = SLICE_CELLS // 8 // len(names) + 1  # an eighth of a slice, to limit the overshoot
                     for batch in parquet.iter_batches(batch_rows, [group], names, use_threads=False):
