@@ -1,6 +1,6 @@
 """Describes this machine's processes and their listening sockets.
 
-The client commands use `started_at` and `exists`, and are installed without psutil, so it is imported where it is used.
+psutil is imported where it is used, because the client commands need `started_at` and are installed without it.
 """
 
 import calendar
@@ -44,7 +44,7 @@ def started_at(pid: int) -> int | None:
     return int(fields[_START_TIME]) if HAS_PROC else calendar.timegm(time.strptime(fields[1]))
 
 
-def exists(pid: int) -> bool:
+def has_process(pid: int) -> bool:
     """Return whether this user has a process with this pid. Cheaper than `started_at`, but true for a zombie."""
     try:
         os.kill(pid, 0)

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
-from actors.broker.process.process_table import exists
+from actors.broker.process.process_table import has_process
 
 POLL_S = 0.5
 SCAN_POLLS = 10
@@ -111,7 +111,7 @@ class WorkerLogs:
             if scans:
                 self._empty_long_logs()
         for name, output in list(self._outputs.items()):
-            has_ended = is_last or (scans and not exists(output.pid))
+            has_ended = is_last or (scans and not has_process(output.pid))
             with contextlib.suppress(OSError):
                 for line in output.lines(is_last=has_ended):
                     if not line.startswith(_MARKERS):

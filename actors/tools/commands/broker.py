@@ -18,7 +18,7 @@ from actors.broker.monitoring.machine_loss import loss_risks
 from actors.broker.monitoring.status_text import copied_grid, grid_words, lost_members
 from actors.broker.process.child_process import Irreplaceable
 from actors.broker.process.logs import Info, announce, logging_to_stderr, report
-from actors.broker.process.process_table import exists
+from actors.broker.process.process_table import has_process
 from actors.broker.process.streams import guard_streams, print_first
 from actors.broker.startup.lean_ray import keep_ray_lean
 from actors.broker.startup.owners import describe_cluster, take_data
@@ -425,7 +425,7 @@ async def _pause(pids: list[int]) -> None:
     """Wait until the next status request is due, which is sooner if one of these processes ends or none is given."""
     for _ in range(CALM_WATCHES):
         await asyncio.sleep(WATCH_S)
-        if not pids or not all(map(exists, pids)):
+        if not pids or not all(map(has_process, pids)):
             return
 
 
