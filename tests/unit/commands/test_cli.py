@@ -88,13 +88,14 @@ def test_without_the_broker_it_names_the_extra(command: list[str], missing: str,
     assert "Traceback" not in done.stderr
 
 
-def test_on_a_python_without_ray_it_names_the_pythons_that_have_it(monkeypatch) -> None:
+def test_on_a_python_without_ray_it_says_how_to_get_the_one_that_has_it(monkeypatch) -> None:
     project = (Path(__file__).parents[3] / "pyproject.toml").read_text()
     (minor,) = re.findall(r"\"ray>.*; python_version < '3\.(\d+)'", project)
     with monkeypatch.context() as patch:
         patch.setattr(sys, "version_info", (3, int(minor), 0))
         message = missing_extra("`up`", "broker", "ray")
-    assert f"with Python 3.11 to 3.{int(minor) - 1}," in message
+    assert f"no build for Python 3.{minor}." in message
+    assert f"uv venv --seed --python 3.{int(minor) - 1} FOLDER" in message
 
 
 def test_a_missing_optional_package_is_reported_with_its_extra() -> None:
