@@ -33,9 +33,8 @@ WARNING_S = 86_400
 
 log = logging.getLogger("kittiwake")
 
-type Stamps = tuple[
-    tuple[int, int, int], ...
-]  # each file's time of change (also of its mode), size and inode; or zeros
+type Stamps = tuple[tuple[int, int, int], ...]
+"""Each file's time of change (also of its mode), size and inode; or zeros."""
 
 
 class TlsOptions(NamedTuple):

@@ -38,7 +38,7 @@ def check_package(name: str, loaded: str) -> None:
 
 def release_of(status: ClusterStatus) -> str:
     """Return the release that a cluster runs. A single-process broker of 0.26 does not report it."""
-    return status.get("coordinator", {}).get("release", "an earlier release")
+    return str(status.get("coordinator", {}).get("release", "an earlier release"))
 
 
 def check_release(of_cluster: str) -> None:
