@@ -14,9 +14,9 @@ from pathlib import Path
 import click
 
 from tests.checks.previous.public import Code
-from tests.checks.previous.release import CASES, MOVED, REMOVED, chunk_of
+from tests.checks.previous.release import CASES, MOVED, REMOVED, TOOLS, chunk_of
 from tests.support.manual import ROOT
-from tests.support.releases import BASELINE, changelog_since_baseline
+from tests.support.releases import BASELINE, changelog_since_baseline, check_out
 
 HERE = Path(__file__).parent
 CURRENT = ("actors", "autoscaler", "bench", "cluster", "configs", "pyproject.toml")
@@ -36,7 +36,12 @@ def export(folder: Path) -> None:
         )
     subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
     for name in CURRENT:
-        (folder / name).symlink_to(ROOT / name)
+        if any(tool.startswith(f"{name}/") for tool in TOOLS):  # through a link, the tool would land in the checkout
+            shutil.copytree(ROOT / name, folder / name)
+        else:
+            (folder / name).symlink_to(ROOT / name)
+    if TOOLS:
+        check_out(BASELINE, folder, TOOLS)
 
 
 def follow_moves(folder: Path) -> None:
@@ -50,7 +55,11 @@ def follow_moves(folder: Path) -> None:
 
 def update_helpers(folder: Path) -> None:
     """Replace the exported helpers by the current ones, which know how to start and crash this source."""
-    for path in [*ROOT.glob("tests/support/**/*.py"), *ROOT.glob("tests/unit/**/*support.py")]:
+    for path in [
+        ROOT / "tests/conftest.py",
+        *ROOT.glob("tests/support/**/*.py"),
+        *ROOT.glob("tests/unit/**/*support.py"),
+    ]:
         (target := folder / path.relative_to(ROOT)).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(path, target)
 

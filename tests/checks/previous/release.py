@@ -1,13 +1,13 @@
 """How the baseline's tests are divided, and what has become of the internals that they import."""
 
 CASES = {
-    "tests/unit": 2739,
-    "tests/integration": 395,
-    "tests/web": 54,
-    "tests/ngsi": 32,
+    "tests/unit": 2974,
+    "tests/integration": 441,
+    "tests/web": 56,
+    "tests/ngsi": 29,
     "tests/live": 34,
     "tests/spark": 15,
-    "tests": 317,
+    "tests": 322,
 }
 """The number of selected cases in each chunk, by the prefix of their files. The first match counts."""
 
@@ -23,11 +23,22 @@ MOVED = {
 }
 """The modules and packages that have moved since: the new name by the old one."""
 
-REMOVED = ("tests.support.releases.RUN_SCRIPT",)
+REMOVED = (
+    "cluster.client.core.sources.TOO_OLD",
+    "cluster.config.STOP_SWAP_STOPS",
+    "cluster.config.changes.default_keys",
+    "cluster.config.changes.with_current_defaults",
+    "cluster.config.kept_directory",
+    "cluster.readings.contents.encoding_of",
+    "tests.support.releases.RUN_SCRIPT",
+)
 """The modules and names that are gone, by their path after the moves.
 
 List one if a test module imports it for tests that are not selected. It gets a placeholder, so that the module loads.
 """
+
+TOOLS = ("configs/grafana/rendering",)
+"""The baseline's tools that are gone, and that selected tests use as helpers. They are exported with the tests."""
 
 
 def chunk_of(test: str) -> str:
