@@ -7,6 +7,7 @@ from functools import cache
 import pytest
 
 from actors.tools.commands.settings import sections
+from cluster.config.removed import REMOVED
 from docs.site.hooks import anchor
 from tests.docs.generate import TOPICS
 from tests.docs.links_support import PAGES
@@ -71,6 +72,8 @@ def keys():
 @every_page
 def test_cited_settings_exist(path, keys):
     cited = re.findall(r"`(\w+)\.(\w+)[`:.]", prose(path).partition("<!-- generated:begin -->")[0])
+    if path.name == "changelog.md":
+        cited = [one for one in cited if one not in {(removed.section, removed.key) for removed in REMOVED}]
     files = {"py", "yaml", "secret", "env", "pem", "key"}
     assert [(section, key) for section, key in cited if section in keys and key not in keys[section] | files] == []
 
