@@ -9,12 +9,12 @@ import zlib
 
 import msgspec
 import pytest
-from actors.process.release import RELEASE
-from actors.storage import session_store, store
-from actors.storage.database import StoreError
-from actors.web.history import index
 from packaging.version import Version
 
+from actors.broker.process.release import RELEASE
+from actors.broker.storage import session_store, store
+from actors.broker.storage.database import StoreError
+from actors.services.web.history import index
 from autoscaler.inputs import recording
 from cluster.output import manifest
 from cluster.output.errors import OutputError
