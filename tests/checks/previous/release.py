@@ -24,11 +24,13 @@ MOVED = {
 """The modules and packages that have moved since: the new name by the old one."""
 
 REMOVED = (
+    "actors.tools.commands.analyse_options.Duration",
     "cluster.client.core.sources.TOO_OLD",
     "cluster.config.STOP_SWAP_STOPS",
     "cluster.config.changes.default_keys",
     "cluster.config.changes.with_current_defaults",
     "cluster.config.kept_directory",
+    "cluster.helpers.timeouts",
     "cluster.readings.contents.encoding_of",
     "tests.support.releases.RUN_SCRIPT",
 )
