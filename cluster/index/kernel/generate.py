@@ -87,6 +87,9 @@ def generate() -> bytes:
     """Compile the entry points into one bitcode module, whose source file name is the digest of the sources."""
     # numba reads these when it is imported.
     os.environ.update(NUMBA_CPU_NAME=PROCESSOR, NUMBA_CPU_FEATURES="")
+    # numba returns its IR after LLVM has prepared it for machine code. That pass may take an offset for a base pointer,
+    # so optimising the IR again finds a null pointer where the offset is 0, and deletes the branch.
+    binding.set_option("kernels", "-disable-cgp")
     from cluster.index.kernel.entry_points import ENTRY_POINTS
 
     binding.initialize_native_target()
@@ -121,7 +124,9 @@ def _compiled(function: Callable[..., int]) -> tuple[str, str]:
     signature = (types.int64,) * function.__code__.co_argcount
     compiled.compile(signature)
     native = compiled.overloads[signature].fndesc.llvm_func_name
-    return simplified(compiled.inspect_llvm(signature)), simplified(_plain(function, native))
+    code = compiled.inspect_llvm(signature)
+    assert "sunkaddr" not in code, "LLVM has rewritten the addresses, which makes the IR unsafe to optimise"
+    return simplified(code), simplified(_plain(function, native))
 
 
 def simplified(code: str) -> str:
