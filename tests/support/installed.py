@@ -71,7 +71,8 @@ def install(requirement: str | Path, venv: Path) -> Path:
     """Create a virtual environment with a wheel or a `git+file://` URL installed in it, and return it."""
     if not _is_reachable(Path(sys.executable)):
         pytest.skip(f"only root can run {Path(sys.executable).resolve()}: use a Python outside root's home")
-    subprocess.run(["uv", "venv", "-q", "--python", sys.executable, venv], check=True, umask=0o022)
+    python = Path(sys.executable).resolve()  # pyenv's link to it may be in root's home
+    subprocess.run(["uv", "venv", "-q", "--python", python, venv], check=True, umask=0o022)
     options = ["--python", venv / "bin/python", "--no-deps", "--link-mode", "copy", "--compile-bytecode"]
     subprocess.run(["uv", "pip", "install", "-q", *options, requirement], cwd=ROOT, check=True, umask=0o022)
     for source in site_packages(Path(sys.prefix)).iterdir():
