@@ -37,10 +37,9 @@ PROBE_S_MAX = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Java:
-    """A working Java runtime: the folder that contains `bin/java`, and its major version."""
+    """A working Java runtime: the folder that contains `bin/java`."""
 
     home: Path
-    major: int
 
 
 def find_java(choice: str | None = None, environment: Mapping[str, str] | None = None) -> Java:
@@ -81,7 +80,7 @@ def probe(home: Path) -> Java | str:
         return f"{program} is {fault}"
     if (major := int(version[2])) > MAJOR:
         return f"{program} is Java {major}, which Spark does not support"
-    return Java(home, major)
+    return Java(home)
 
 
 def fault_of(version: str) -> str | None:

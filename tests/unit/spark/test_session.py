@@ -27,7 +27,7 @@ def test_java_uses_the_temporary_folder_of_python(monkeypatch):
 def test_a_temporary_folder_that_runs_no_programs_is_named(monkeypatch, tmp_path):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     monkeypatch.setattr(Path, "chmod", lambda *_: None)  # `os.access` then answers as on a noexec mount
-    with pytest.raises(SparkError, match=f"{tmp_path}.*TMPDIR"), java_home(Java(Path(), 25)):
+    with pytest.raises(SparkError, match=f"{tmp_path}.*TMPDIR"), java_home(Java(Path())):
         pass
 
 
