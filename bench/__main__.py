@@ -11,6 +11,7 @@ HELPERS = {
     "spark.bulk",
     "spark.exit_point",
     "spark.load",
+    "sweep.waits",
 }
 """Modules that are runnable only because a benchmark or a script starts them as processes."""
 

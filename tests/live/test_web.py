@@ -60,7 +60,7 @@ def url_of(up):
 
 
 def web_pid(process):
-    (pid,) = (pid for pid in tree(process.pid) if b"\0actors.web\0" in command_line(pid))
+    (pid,) = (pid for pid in tree(process.pid) if b"\0actors.services.web\0" in command_line(pid))
     return pid
 
 

@@ -211,7 +211,7 @@ FULL = policy(
     cost={"replica_hour": {"matcher": 0.04}, "currency": "EUR", "budget_per_hour": 0.2},
     layers={
         "matcher": layer(
-            {"type": "utilization", "target": 0.6},
+            {"type": "load", "target": 0.6},
             {"type": "slo", "name": "delay"},
             {"type": "queue", "target_per_replica": 1000},
             max_replicas=8,
@@ -286,12 +286,12 @@ policy city-air, auto; connection_point 1, access_point 1, matcher 2, exit_point
   matcher 2 -> 4 (1 x 2 -> 1 x 4)
     model      utilization 84% of 1,900/s, efficiency 0.95
     rests on   430 observations at 2 sizes, including this size; off by about 4%
-    proposal   utilization: 3.13, busiest matcher 94%, target 60%; model: 3 would be 59% busy
+    proposal   load: 3.13, busiest matcher 94%, target 60%; model: 3 would be 59% busy
     proposal   slo delay: 0, no budget burns too fast
     proposal   queue: 0.24, 240 lane_backlog, 1,000 a replica
-    triggers   3.13: utilization proposes the most
+    triggers   3.13: load proposes the most
     passed     forecast, gates, tolerance, factor, stabilisation, delay, rate, limits
-    why not less: utilization asks for it: busiest matcher 94%, target 60%; model: 3 would be 59% busy
+    why not less: load asks for it: busiest matcher 94%, target 60%; model: 3 would be 59% busy
   exit_point 1 stays
     model      no estimate yet: 3 observations at 1 size, including this size; off by about 80%; too uncertain to use
     proposal   ratio: 1, one for every 4 of 4 matchers

@@ -148,7 +148,7 @@ def test_top_and_the_console_show_each_worker():
     control.settle()
     status = control.machine.status()
     for member in status["members"]:
-        member["measures"] = {"useful_share": (0.125, 0.25)[member["worker"]]}
+        member["measures"] = {"load_share": (0.125, 0.25)[member["worker"]]}
     text = "\n".join(screen(TopView(datetime(2026, 1, 1), status), 120, 40))
     assert "2 workers, in use: 100% (#1), 50% (#0)" in text
     assert "exit point 1 (#1)" in text
