@@ -54,7 +54,6 @@ def definition_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -
 def _with_rule(filter: FilterLike, rule: Mapping[str, Any]) -> str:
     if isinstance(filter, str) and not rule:
         return filter
-    # Imported lazily, so that applications with only text filters never load the parser.
     if isinstance(filter, str):
         text, written = split_rule(filter)
     else:

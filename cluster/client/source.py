@@ -234,7 +234,6 @@ class Source:
         return None
 
     def _announce(self, attributes: dict[str, Any]) -> None:
-        # Imported lazily, so that applications without sources never load the filter language.
         filter = Filter.from_tree(described(attributes))
         optional = [name for name, value in attributes.items() if is_varying(value)]
         self._attributes = attributes

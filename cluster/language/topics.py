@@ -31,7 +31,7 @@ def is_exact(pattern: str) -> bool:
 
 
 def is_topic_test(atom: AnyAtom) -> bool:
-    """Return whether an atom is a `matches` test, which neither the compiled index nor released clients know."""
+    """Return whether an atom is a `matches` test, which the compiled index does not know."""
     return type(atom) is Pattern and atom.operator == MATCHES
 
 

@@ -10,7 +10,7 @@ The reader of the file remembers whom it has listed. From that and the file, `fo
     missing for longer, or forgotten            absent                      are deleted
 
 `kittiwake user remove` makes the reader forget a user. The entry in force of a missing user has the end of its day, and
-any ban, in attributes. A running cluster of an earlier release would refuse further fields.
+any ban, in attributes, which is how stored clusters have them.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,7 @@
 """The attribute names that only the cluster, or a client that forwards publications, may write.
 
 `Permission.published` enforces them for every role and protocol. A publication with such a name is refused, except for
-the names in REMOVED: released gateways forward those whatever their role, and their readings must still arrive.
+the names in REMOVED: a gateway adds those whatever its role, and its readings must still arrive.
 """
 
 from collections.abc import Iterable
