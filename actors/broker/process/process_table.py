@@ -67,6 +67,19 @@ def command_of(pid: int) -> str:
     return ""
 
 
+def working_directory(pid: int) -> Path | None:
+    """Return a process's working directory, or None if the process has exited or is another user's."""
+    if HAS_PROC:
+        with contextlib.suppress(OSError):
+            return Path(f"/proc/{pid}/cwd").readlink()
+        return None
+    import psutil
+
+    with contextlib.suppress(psutil.Error):
+        return Path(psutil.Process(pid).cwd())
+    return None
+
+
 def _stat(pid: int) -> list[str]:
     """Return the fields of /proc/PID/stat from the state on, or none if the process has exited."""
     with contextlib.suppress(OSError):

@@ -27,7 +27,7 @@ from actors.broker.startup.run_record import NotRunning
 from actors.broker.startup.services import notify_ready
 from actors.broker.startup.starting import listed_as_starting
 from actors.broker.storage.stored_users import local_users_warning, users_reader
-from actors.tools.commands.choosing import configured_url, given_config
+from actors.tools.commands.choosing import check_running_directory, configured_url, given_config
 from actors.tools.commands.failures import Interrupted
 from actors.tools.commands.filter_argument import show_remark
 from actors.tools.commands.options import config_option
@@ -134,6 +134,8 @@ def up(
         raise click.UsageError("--replace keeps the cluster's state, and --fresh discards it: give only one")
     path = given_config(config_path)
     config = placed(load_config(path, checks_location=directory is None, remark=show_remark), path, port, directory)
+    if directory is None:
+        check_running_directory(config, path)
     click.get_current_context().with_resource(logging_to_stderr(config.log))
     site = _site(config, path)
     file = started_file(site, path)

@@ -15,6 +15,7 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
+from actors.broker.process.process_table import working_directory
 from actors.broker.startup.addresses import client_addresses
 from actors.broker.startup.owners import ForeignDataError, check_data_directory, describe_cluster
 from actors.broker.startup.run_files import Running, running, running_at
@@ -154,6 +155,7 @@ def file_config(
     )
     if directory is not None:
         return config
+    check_running_directory(config, path)
     try:
         with contextlib.suppress(PermissionError):  # the command may not need the directory
             check_data_directory(config, path)
@@ -162,6 +164,34 @@ def file_config(
             raise
         _report(str(error))
     return config
+
+
+def check_running_directory(config: Config, path: str | Path | None) -> None:
+    """Raise MisplacedDataError if the file's cluster runs with data under its own working directory instead.
+
+    Releases up to 0.26 took a relative `data_directory` from there. `load_config` notices that only if the command has
+    the same working directory. An edited `data_directory` does not lead from there to the cluster's data, and passes.
+    """
+    if path is None or (relative := _relative_directory(path)) is None or (cluster := started_with(Path(path))) is None:
+        return
+    used, folder = cluster.config.directory.resolve(), working_directory(cluster.run.pid)
+    if folder is None or used != (folder / relative).resolve() or used == config.directory.resolve():
+        return
+    owner = recorded_owner(used)
+    if owner is not None and owner.file_directory not in (None, str(used)):
+        return  # --directory has selected the data
+    raise MisplacedDataError(
+        f"{path}: data_directory is {config.directory}, but cluster {cluster.run.name!r} runs with this file and has "
+        f"its data in {used}, under its working directory. Set data_directory to {used}, or stop the cluster and then "
+        f"move the data to {config.directory}"
+    )
+
+
+def _relative_directory(path: str | Path) -> Path | None:
+    """Return `data_directory` as it is written in a valid configuration file, if it is relative."""
+    written = (read_yaml(path) or {}).get("data_directory")
+    directory = None if written is None else Path(str(written)).expanduser()
+    return None if directory is None or directory.is_absolute() else directory
 
 
 def choose(found: list[Running], option: str, *usual: Callable[[Running], bool]) -> Running | None:

@@ -8,11 +8,11 @@ from pathlib import Path
 import click
 
 from actors.broker.monitoring.text_table import table
-from actors.tools.commands.choosing import file_config, given_config
+from actors.tools.commands.choosing import check_running_directory, file_config, given_config
 from actors.tools.commands.failures import CommandFailure
 from actors.tools.commands.options import completing
 from actors.tools.commands.units import ROLES, machine_unit, unit_words
-from cluster.config import read_yaml
+from cluster.config import load_config, read_yaml
 from cluster.helpers.files import exists
 from cluster.helpers.installation import CONFIGS
 
@@ -158,6 +158,9 @@ def show(name: str, config_path: str | None, role: str | None) -> None:
             # The variable may also name a running cluster, which a unit cannot start.
             click.echo(f"KITTIWAKE_CONFIG is {path}, which is not a file, so the unit uses the defaults", err=True)
             path = None
+        if path is not None:  # the unit must find the cluster's data, whatever its working directory is
+            file = Path(path).expanduser()
+            check_running_directory(load_config(file, guarded=False, reads_areas=False), file)
         # Unlike a signal, the command lets `systemctl reload` wait for the result and report an invalid file.
         reload = "/bin/kill -HUP $MAINPID" if path is None else _unit_command("reload", path)
         start = _unit_command("up" if name == "service" else "edge", path)

@@ -19,7 +19,7 @@ from actors.broker.process.logs import Info, announce, logging_to_stderr, report
 from actors.broker.process.streams import guard_streams, print_first
 from actors.broker.startup.run_files import listed_directories, running, running_at
 from actors.broker.startup.services import notify_ready
-from actors.tools.commands.choosing import chosen_config, given_config, named
+from actors.tools.commands.choosing import check_running_directory, chosen_config, given_config, named
 from actors.tools.commands.duration import DurationType
 from actors.tools.commands.failures import CommandFailure, Interrupted
 from actors.tools.commands.filter_argument import show_remark
@@ -119,6 +119,8 @@ def run_edge(
     path = given_config(file or config_path)
     loaded = Config() if path is None else load_config(path, checks_location=directory is None, remark=show_remark)
     config = placed(loaded, path, port, directory)
+    if directory is None:
+        check_running_directory(config, path)
     if config.pipeline is not None and config.output == LOCAL_OUTPUT and find_spec("pyarrow") is None:
         config = replace(config, output=OutputSettings())  # serve anyway; the pipeline reports the missing extra
     click.get_current_context().with_resource(logging_to_stderr(config.log))
