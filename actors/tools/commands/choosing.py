@@ -122,7 +122,7 @@ def named_config(given: str, *, guarded: bool = True, reads_areas: bool = False)
         try:
             return file_config(path, guarded=guarded, reads_areas=reads_areas)
         except MisplacedDataError:
-            if (cluster := started_with(path)) is None:
+            if (cluster := started_with(path) or _started_before_move(path)) is None:
                 raise
             return cluster.config  # it uses those data, and must be stopped before they can be moved
     clusters = running()
@@ -223,6 +223,18 @@ def started_with(path: Path) -> Running | None:
     """Return the running cluster that was started with this configuration file, unless there are several."""
     found = [one for one in running() if one.run.file and Path(one.run.file.path or "").resolve() == path.resolve()]
     return found[0] if len(found) == 1 else None
+
+
+def _started_before_move(path: Path) -> Running | None:
+    """Return the cluster that runs in the file's `data_directory` under the working directory, if the file was moved.
+
+    The cluster must have the file's name, and its own file must be gone. Otherwise this may be a copy for another one.
+    """
+    cluster = None if (relative := _relative_directory(path)) is None else running_at(relative.absolute())
+    if cluster is None or cluster.run.file is None or cluster.run.file.path is None:
+        return None
+    name = load_config(path, guarded=False, reads_areas=False, checks_location=False).name
+    return cluster if cluster.run.name == name and not exists(Path(cluster.run.file.path)) else None
 
 
 def spelling(one: Running, found: list[Running]) -> str:

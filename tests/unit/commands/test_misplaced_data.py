@@ -1,12 +1,13 @@
 """A cluster runs with data under its working directory, as 0.26 did, and not beside its configuration file."""
 
+import shutil
 import subprocess
 
 import msgspec
 import pytest
 from click.testing import CliRunner
 
-from actors.broker.startup.run_files import ConfigFile, RunFile, write_run_file
+from actors.broker.startup.run_files import ConfigFile, RunFile, running, write_run_file
 from actors.broker.storage.owner_records import OWNER_FILE, Owner
 from actors.cli import main
 from cluster.config import Config
@@ -53,3 +54,24 @@ def test_a_changed_data_directory_is_accepted(file, tmp_path, directory):
 def test_data_that_an_option_has_selected_are_not_misplaced(file, tmp_path):
     record_owner(tmp_path / "data", file_directory=tmp_path / "conf/data")
     assert CliRunner().invoke(main, ["config", "check", file.name]).stdout == "b.yaml is valid\n"
+
+
+@pytest.mark.parametrize(("folder", "is_moved"), [(".", False), ("conf", False), (".", True)])
+def test_the_file_still_stops_the_cluster(file, tmp_path, monkeypatch, folder, is_moved):
+    monkeypatch.chdir(tmp_path / folder)
+    given = file.rename(file.with_name("moved.yaml")) if is_moved else file
+    result = CliRunner().invoke(main, ["stop", "--config", str(given)])
+    assert "ending cluster 'old'" in result.stderr
+    assert running() == []
+
+
+@pytest.mark.parametrize("is_copy", [True, False])
+def test_the_file_of_another_cluster_stops_nothing(file, tmp_path, monkeypatch, is_copy):
+    monkeypatch.chdir(tmp_path)
+    other = shutil.copy(file, file.with_name("other.yaml"))
+    if not is_copy:
+        other.write_text("name: other\ndata_directory: data\n")
+        file.unlink()
+    result = CliRunner().invoke(main, ["stop", "--config", str(other)])
+    assert f"stop it first, and then move them to {tmp_path}/conf/data " in result.stderr
+    assert len(running()) == 1
