@@ -30,6 +30,10 @@ class ReadingsError(KittiwakeError):
     code = "readings"
 
 
+class UndecodableError(ReadingsError):
+    """A source of readings has bytes that are invalid in its encoding, so the rest of it cannot be read."""
+
+
 @dataclass(frozen=True, slots=True)
 class Trouble:
     """A part of a file that could not be published. `line` is 1-based; 0 means the whole file."""
@@ -139,7 +143,7 @@ class ReadingsDecoder(TextDecoder):
         try:
             return super().decode(chunk, is_last=is_last)
         except EncodingError as error:
-            raise ReadingsError(str(error)) from error
+            raise UndecodableError(str(error)) from error
 
 
 def size_bytes(path: Path) -> int:

@@ -27,7 +27,7 @@ from cluster.language.polygon import read_wkt
 from cluster.language.zones import split_zones
 from cluster.readings import FORMATS, Readings, TableOptions, open_readings
 from cluster.readings.dated import DatedReadings
-from cluster.readings.source import Publication, ReadingsError
+from cluster.readings.source import Publication, ReadingsError, UndecodableError
 from cluster.readings.times import NoDatesError
 from cluster.rules.hints import subscription_hints
 from cluster.rules.needs import fit_with_rule
@@ -158,7 +158,7 @@ def _dated(source: Readings, timing: TimeOptions, rule: ParsedRule | None) -> Da
                 raise ReadingsError(f"the rule has no times to follow: {error}") from error
             click.echo(f"all readings count as published now: {error}", err=True)
     except ReadingsError as error:
-        if rule is not None and rule.at in (None, "time"):
+        if isinstance(error, UndecodableError) or (rule is not None and rule.at in (None, "time")):
             raise
         click.echo(f"warning: {error}", err=True)
     if rule is not None and times is not None and rule.at == times.attribute != "time" and (times.order or times.more):

@@ -26,7 +26,7 @@ from cluster.readings import FORMATS, CityGenerator, MadridYear, Readings, Readi
 from cluster.readings.dated import DatedReadings
 from cluster.readings.generator import last_year
 from cluster.readings.ordering import by_time
-from cluster.readings.source import TROUBLES_KEPT, Publication, ReadingsError, describe_report
+from cluster.readings.source import TROUBLES_KEPT, Publication, ReadingsError, UndecodableError, describe_report
 from cluster.readings.times import NoDatesError, Times
 
 BAR_STEPS = 1_000
@@ -138,17 +138,17 @@ def replay(
                 finally:
                     outcome.refused_by_cluster = connection.rejected
 
-    interrupted: Interrupted | None = None
+    early_end: Interrupted | ReadingsError | None = None
     start = time.monotonic()
     try:
         run(publish, fast=True)
-    except Interrupted as error:
-        interrupted = error
+    except (Interrupted, ReadingsError) as error:  # the readings before it have been published, so count them
+        early_end = error
     for remark in dated.remarks():
         click.echo(remark, err=True)
     _report_outcome(readings.report, outcome, time.monotonic() - start)
-    if interrupted is not None:
-        raise interrupted
+    if early_end is not None:
+        raise early_end
     ctx.exit(1 if readings.report.faults or outcome.rejected else 0)
 
 
@@ -188,7 +188,7 @@ def _dated(readings: Readings, timing: TimeOptions, *, is_paced: bool, is_limite
             raise ReadingsError(f"--speed has no times to follow: {error}") from error
         click.echo(f"the readings get the time of the replay: {error}", err=True)
     except ReadingsError as error:
-        if is_strict:
+        if is_strict or isinstance(error, UndecodableError):
             raise
         click.echo(f"warning: the readings are published as they are written: {error}", err=True)
     return DatedReadings(readings, None)

@@ -7,6 +7,7 @@ from click.testing import CliRunner, Result
 
 import cluster.client
 from actors.cli import main
+from cluster.readings import contents
 from tests.support.clients.fake_broker import FakeBroker
 
 FAST = "1e12"
@@ -100,3 +101,27 @@ def test_the_made_up_city_ends_with_this_hour(broker: FakeBroker, monkeypatch: p
     assert len(times) == 300
     assert times[0] == 1_772_326_800 - (365 * 24 - 1) * 3600
     assert times[-1] == times[0] + 2 * 3600
+
+
+@pytest.fixture
+def damaged(tmp_path, monkeypatch):
+    """Return a table whose last line, far beyond the sample, is not UTF-8."""
+    monkeypatch.setattr(contents, "SAMPLE_BYTES", 100)
+    path = tmp_path / "t.csv"
+    path.write_bytes(b"time,site\n" + (b"1772326800," + b"x" * 1_000 + b"\n") * 3_000 + b"1772326800,Plze\xf2\n")
+    return path
+
+
+def test_an_encoding_error_that_the_scan_finds_publishes_nothing(broker, damaged):
+    result = replay(str(damaged))
+    assert (result.exit_code, broker.published) == (1, [])
+    assert f"Error: {damaged}:3002: not UTF-8" in result.stderr
+    assert "warning" not in result.stderr
+
+
+def test_a_later_encoding_error_comes_with_the_count(broker, damaged):
+    result = replay(str(damaged), "--time-attribute", "")  # so nothing is scanned
+    assert result.exit_code == 1
+    assert broker.published
+    assert f"{len(broker.published):,} readings published in " in result.stderr
+    assert f"Error: {damaged}:3002: not UTF-8" in result.stderr
