@@ -1,8 +1,9 @@
 """Names the package's extra that installs a missing module."""
 
 import sys
+from importlib.util import find_spec
 
-from cluster.errors import install_hint
+from cluster.errors import KittiwakeError, install_hint
 
 RAY_PYTHON = (3, 14)
 """The only Python for which the extra `broker` installs Ray."""
@@ -30,3 +31,12 @@ def missing_extra(subject: str, extra: str, module: str | None) -> str:
             f"{install_hint(extra)}. `kittiwake edge` runs a broker without Ray"
         )
     return f"{subject} needs the extra `{extra}`, and {module} is not installed: {install_hint(extra)}"
+
+
+def require_ray(subject: str) -> None:
+    """Raise KittiwakeError if Ray is not installed.
+
+    Call this before other modules are missed, because the advice to install the extra may not be enough for Ray.
+    """
+    if find_spec("ray") is None:
+        raise KittiwakeError(missing_extra(subject, "broker", "ray"))

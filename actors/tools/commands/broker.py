@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from actors.broker.monitoring.machine_loss import loss_risks
 from actors.broker.monitoring.status_text import copied_grid, grid_words, lost_members
 from actors.broker.process.child_process import Irreplaceable
+from actors.broker.process.extras import require_ray
 from actors.broker.process.logs import Info, announce, logging_to_stderr, report
 from actors.broker.process.process_table import has_process
 from actors.broker.process.streams import guard_streams, print_first
@@ -127,6 +128,7 @@ def up(
     kittiwake up --port 7500 --directory ~/second      a second cluster on this machine
     kittiwake up --config cluster.yaml
     """
+    require_ray("`up`")
     from actors.tools.lifecycle.reloading import ignoring_hangups
 
     guard_streams()

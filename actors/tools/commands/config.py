@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from actors.broker.monitoring.text_table import table
+from actors.broker.process.extras import require_ray
 from actors.tools.commands.choosing import check_running_directory, file_config, given_config
 from actors.tools.commands.failures import CommandFailure
 from actors.tools.commands.options import completing
@@ -145,6 +146,8 @@ def show(name: str, config_path: str | None, role: str | None) -> None:
 
     `settings` prints every configuration key with its default, and `service` and `edge-service` print a systemd unit.
     """
+    if name == "service":
+        require_ray("the unit `service`, unlike `edge-service`,")
     if role is not None:
         path = given_config(config_path)
         if name != "service" or path is None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from actors.broker.process.extras import require_ray
 from actors.broker.process.streams import guard_streams
 from actors.tools.commands.options import config_option
 from actors.tools.commands.running import run
@@ -69,6 +70,7 @@ def demo(
     kittiwake demo --data madrid/ --report out/
     kittiwake demo --config cluster.yaml --limit 500000
     """
+    require_ray("`demo`")
     from actors.tools.demo.proof import demo as whole_demo
     from cluster.config import load_config
 

@@ -6,6 +6,7 @@ import signal
 import sys
 import unicodedata
 from collections.abc import Iterator
+from importlib.util import find_spec
 
 import click
 
@@ -61,6 +62,8 @@ def friendly(ctx: click.Context) -> Iterator[None]:
         extra = EXTRA_OF.get((error.name or "").partition(".")[0])
         if extra is None:
             raise
+        if ctx.invoked_subcommand == "up" and find_spec("ray") is None:  # its imports run before its `require_ray`
+            raise CommandFailure(missing_extra("`up`", "broker", "ray")) from error
         if ctx.invoked_subcommand == "edge" and extra == "broker" and error.name not in _NOT_IN_EDGE:
             extra = "edge"
         raise CommandFailure(missing_extra(f"`{ctx.invoked_subcommand}`", extra, error.name)) from error

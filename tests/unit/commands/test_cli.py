@@ -98,6 +98,19 @@ def test_on_a_python_without_ray_it_says_how_to_get_the_one_that_has_it(monkeypa
     assert f"uv venv --seed --python 3.{int(minor) - 1} FOLDER" in message
 
 
+@pytest.mark.parametrize("command", ["up", "demo", "config show service", "config show service --role node"])
+def test_ray_is_missed_before_any_other_module(command: str, tmp_path: Path) -> None:
+    absent = "sys.modules.update(dict.fromkeys(['ray', 'aiohttp', 'uvloop', 'psutil', 'prometheus_client', 'yaml']))"
+    older = "from actors.broker.process import extras; extras.RAY_PYTHON = (3, 13)"
+    code = f"import sys; {absent}; {older}; from actors.cli import main; main({command.split()!r})"
+    environment = {**os.environ, "HOME": str(tmp_path)}
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=environment, check=False)
+    assert (done.returncode, done.stdout) == (1, "")
+    (line,) = done.stderr.splitlines()
+    assert "needs Ray" in line
+    assert "uv venv --seed --python 3.13 FOLDER" in line
+
+
 def test_a_missing_optional_package_is_reported_with_its_extra() -> None:
     pyproject = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())
     imported = {"pyyaml": "yaml", "protobuf": "google"}
