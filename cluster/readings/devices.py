@@ -56,7 +56,7 @@ def with_devices(config: Config) -> Config:
     except ReadingsError as error:
         # The table reader suggests the options of `kittiwake replay`.
         text = re.sub(r"--decimal (.)", r'mqtt.devices.decimal: "\1"', str(error))
-        text = text.replace("--encoding", "mqtt.devices.encoding")
+        text = text.replace("--encoding", "`devices: {file: FILE, encoding: NAME}`")
         text = re.sub(r"(, or say that these are names:|;) --names-in-line.*", "", text)
         raise ConfigError(f"mqtt.devices: {text}") from error
     return replace(config, mqtt=replace(config.mqtt, devices=devices))

@@ -40,7 +40,8 @@ def test_files_as_people_save_them(load, table):
 @pytest.mark.parametrize(("encoding", "line"), [("cp1250", 2), ("utf-16", 1)])
 def test_another_encoding_must_be_named(load, encoding, line):
     table = "station,site\n7,Plzeň střed\n".encode(encoding)
-    with pytest.raises(ConfigError, match=rf"s.csv:{line}: not UTF-8 text; .* with mqtt.devices.encoding"):
+    form = "`devices: {file: FILE, encoding: NAME}`"
+    with pytest.raises(ConfigError, match=rf"s.csv:{line}: not UTF-8 text; .* with {form}"):
         load(table)
     assert load(table, f"{{file: s.csv, encoding: {encoding}}}").attributes("air/7", b"{}")["site"] == "Plzeň střed"
 
