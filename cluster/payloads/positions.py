@@ -23,6 +23,7 @@ _COORDINATE_NAME = re.compile(r"lat(?:itude?)?|lon(?:gitude?|g)?|lng", re.IGNORE
 _LATITUDE_NAME = re.compile(r"latitude|latl(?:ng|on)", re.IGNORECASE)
 _SHORT_LATITUDE = re.compile(r"(?i:(?:^|[._])lat$)|[a-z]Lat$")  # without a longitude beside it, this may be a latency
 _SHORT_LONGITUDE = re.compile(r"(?:long?|lng)$", re.IGNORECASE)
+_WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
 _NODES_SEARCHED: Final = 64  # the maximum number of objects and lists in which `unread_position` looks
 _SCALED_MIN: Final = 1000  # a smaller number that is out of range is a marker such as 181 or -200
 _FRACTIONAL: Final = math.inf  # stands for a scaled coordinate that is not whole, and is out of every range
@@ -128,6 +129,13 @@ class PositionSources:
     def is_usable(self, pair: Pair) -> bool:
         """Return whether to copy a pair. A rule with one coordinate also copies it if the message has no other."""
         return is_position(*pair.values) or (len(self.names) == 1 and pair.is_half)
+
+
+def is_coordinate_name(name: str) -> bool:
+    """Return whether a name is a usual one for a latitude or longitude, such as `gps.lng`, `gpsLat` or `latitude_i`."""
+    words = _WORD.findall(name)
+    # A short form counts only as the last word, which spares `lat_ms` and `long_term_mean`.
+    return any(_COORDINATE_NAME.fullmatch(word) for word in words if word == words[-1] or len(word) > len("long"))
 
 
 def unread_position(content: Any) -> tuple[str, str] | None:

@@ -8,8 +8,9 @@ import time
 import aiohttp
 import pytest
 
-from actors.services.web.history import History, index
+from actors.services.web.history import History, history_of, index
 from actors.services.web.portal.quantities import Quantities
+from actors.services.web.site import Site
 from actors.services.web.users import KnownUsers, Visitor
 from cluster.config import config_from
 from cluster.config.limits import Limit, Limits
@@ -137,3 +138,48 @@ async def test_a_marker_has_no_position_from_before_the_roles_past(tmp_path):
         pass
     with index.transaction(next(tmp_path.glob("history/*.sqlite")), after_ms=1000 * (NOW - 3600)) as found:
         assert [(one.value, one.latitude) for one in found.recent("no2", 10**7, 99)] == [(2, None)]
+
+
+async def offered_and_tracked(folder, stored, names, **settings):
+    """Return the quantities that an anonymous visitor's map finds, and which of these stations have a track."""
+    write(folder, stored)
+    config = config_from({"data_directory": str(folder), "output": {"path": "output", "all": True}, **settings})
+    site = Site(config, connect=None)
+    site.finds_quantities.set()
+    with contextlib.closing(history_of(site, Visitor(KnownUsers(config), config.web.user))) as history:
+        await history.catch_up()
+        return history.quantities.found, [name for name in names if await latitudes(history, name)]
+
+
+@pytest.mark.parametrize(
+    ("own", "rule"),
+    [
+        ({"latitude": 50, "longitude": 25}, {}),
+        ({"gps.latitude": 50, "gps.lng": 25, "alt": 7}, {}),
+        ({"GPS_lat": 50, "GPS_lon": 25, "GPS_height": 7}, {}),
+        ({"gpsLat": 50, "gpsLong": 25, "position.latitude_i": 500_000_000}, {}),
+        ({"north": 50.5, "lat": 50.5}, {}),
+        ({"p.n": 5000, "p.e": 2500}, {"attributes": {"lat": "p.n", "lon": ["p.e"]}}),
+        ({"n": 5000, "e": 2500}, {"root": "data", "attributes": {"lat": "data.n", "lon": "data.e"}}),
+        ({"n": 5000, "e": 2500}, {"preset": "chirpstack", "attributes": {"lat": "object.n", "lon": "object.e"}}),
+    ],
+)
+async def test_a_trackers_own_coordinates_are_no_quantities(tmp_path, own, rule):
+    measured = {"flat": 1, "lat_ms": 2, "latency": 3, "long_term": 4, "longitudinal": 5, "salon": 6}
+    stored = [at("van", 9, 50) | own, at("roof", 9, 40, **measured)]
+    mqtt = {"payloads": [{"topic": "vans/#", **rule}]}
+    assert await offered_and_tracked(tmp_path, stored, ["van", "roof"], mqtt=mqtt) == (list(measured), ["roof"])
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+async def test_a_coordinate_that_was_found_is_hidden_unless_it_is_listed(tmp_path, is_released):
+    stored = [at("van", 9, 50, north=5000)]
+    assert await offered_and_tracked(tmp_path, stored, ["van"]) == (["north"], ["van"])
+    if is_released:
+        as_in_0_26(tmp_path)
+    mqtt = {"payloads": [{"topic": "vans/#", "attributes": {"lat": "north"}}]}
+    assert await offered_and_tracked(tmp_path, stored, ["van"], mqtt=mqtt) == ([], [])
+    assert await offered_and_tracked(tmp_path, stored, ["van"], mqtt=mqtt, web={"quantities": ["north"]}) == (
+        [],
+        ["van"],
+    )

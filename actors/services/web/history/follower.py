@@ -119,7 +119,7 @@ class History:
     @property
     def offer(self) -> Offer:
         quantities, states = self.quantities, self.extractor.states
-        name = offer_name(quantities.configured, states, finds=quantities.finds)
+        name = offer_name(quantities, states)
         return Offer(name, self.position_scope, quantities.configured | quantities.seen, states, self.extractor.groups)
 
     def notice_position(self, source: Source) -> bool:

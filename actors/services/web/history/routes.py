@@ -15,6 +15,7 @@ from actors.services.web.history.follower import EARLIEST_S, STATION_CHARACTERS,
 from actors.services.web.history.sheet import attachment, csv_of
 from actors.services.web.history.thinning import DAYS_MAX, Chart
 from actors.services.web.history.timelines import Report
+from actors.services.web.portal.coordinates import CoordinateNames
 from actors.services.web.portal.quantities import Quantities
 from actors.services.web.site import Site
 from actors.services.web.users import Visitor
@@ -49,7 +50,8 @@ def history_of(site: Site, visitor: Visitor, limits: Limits | None = None) -> Hi
         config = msgspec.structs.replace(config, output=msgspec.structs.replace(config.output, path=None))
     limits = limits or load_limits(config.web.limits)
     named = config.web.quantities or [limit.quantity for limit in limits.limits]
-    return History(config, Quantities(named, finds=site.finds_quantities.is_set), visitor, limits)
+    quantities = Quantities(named, finds=site.finds_quantities.is_set, coordinates=CoordinateNames.of(config))
+    return History(config, quantities, visitor, limits)
 
 
 class ChartRoutes:

@@ -22,6 +22,7 @@ import msgspec
 from actors.services.web.history.index import HistoryIndex
 from actors.services.web.history.timelines import Selection, Timeline
 from actors.services.web.portal.positions import Scope, Source, shows_position
+from actors.services.web.portal.quantities import Quantities
 
 WITHOUT_QUANTITY: Final[tuple[Source, ...]] = ("other", "alone")
 
@@ -36,9 +37,10 @@ class Offer(NamedTuple):
     groups: Mapping[str, Collection[str]]  # the names of the limits with `where`, by quantity
 
 
-def offer_name(configured: Collection[str], states: Collection[str], *, finds: bool) -> str:
+def offer_name(quantities: Quantities, states: Collection[str]) -> str:
     """Return a name for the settings that decide whether a reading has an offered quantity."""
-    terms = msgspec.json.encode([sorted(configured), sorted(states), finds])
+    never_found = sorted(quantities.coordinates.configured) if quantities.finds else None
+    terms = msgspec.json.encode([sorted(quantities.configured), sorted(states), never_found])
     return f"with {hashlib.sha256(terms).hexdigest()[:16]}"
 
 

@@ -3,6 +3,7 @@
     query       a visitor's choice of quantity and area, and its subscription filter
     quantities  the quantities that the map offers
     positions   the position in a reading, its time, and which positions a visitor sees
+    coordinates the names of the attributes that hold a part of a position
     extraction  the numbers, states, position and limit groups of a publication
     series      one quantity at one station: the newest reading, running means and limit crossings
     stations    all series of one quantity

@@ -11,10 +11,12 @@ import re
 from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final
 
+from actors.services.web.portal.coordinates import CoordinateNames
 from cluster.errors import FilterError
 from cluster.language import F
 from cluster.language.cut_lists import CUT, is_in_list
 from cluster.language.normal import Value
+from cluster.payloads.positions import COORDINATES
 from cluster.payloads.presets import CLOCKS
 from cluster.readings.madrid import QUANTITIES
 from cluster.wire.reserved import INTERNAL
@@ -38,7 +40,14 @@ def is_minor(name: str, value: Value, names: Container[str]) -> bool:
     return is_copy or is_huge or value is None or name in CLOCKS or bool(_MINOR.search(name))
 
 
-def _can_be_found(name: str) -> bool:
+def _repeats_coordinate(value: Value, attributes: Mapping[str, Value]) -> bool:
+    """Return whether a number is a copy of `lat` or `lon`, as from SenML or from a gateway's own payload rule."""
+    return type(value) is float and not value.is_integer() and any(value == attributes.get(one) for one in COORDINATES)
+
+
+def _can_be_found(name: str, coordinates: CoordinateNames) -> bool:
+    if name in coordinates:
+        return False  # as a quantity, it would make every position of its device public
     is_short = name.isprintable() and len(name) <= NAME_CHARACTERS
     return is_short and not (is_minor(name, 0, ()) or is_in_list(name) or name in INTERNAL or name in (CUT, "device"))
 
@@ -46,8 +55,15 @@ def _can_be_found(name: str) -> bool:
 class Quantities:
     """The configured quantities, and with `finds` also those that `notice` is shown."""
 
-    def __init__(self, configured: Iterable[str], *, finds: Callable[[], bool] = lambda: False) -> None:
+    def __init__(
+        self,
+        configured: Iterable[str],
+        *,
+        finds: Callable[[], bool] = lambda: False,
+        coordinates: CoordinateNames | None = None,
+    ) -> None:
         self.configured = frozenset(configured)
+        self.coordinates = coordinates or CoordinateNames()
         self._finds = finds
         self.seen: set[str] = set()
         """The quantities, configured or found, of which a reading has been seen. Empty without `finds`."""
@@ -71,13 +87,18 @@ class Quantities:
 
     def notice(self, name: str, attributes: Mapping[str, Value]) -> None:
         """Record that a station has sent a number, unless it measures nothing."""
-        is_measured = POLLUTANTS.isdisjoint(attributes) and not is_minor(name, attributes[name], attributes)
-        if is_measured or name in self.configured:
+        value = attributes[name]
+        is_measured = not (is_minor(name, value, attributes) or _repeats_coordinate(value, attributes))
+        if (is_measured and POLLUTANTS.isdisjoint(attributes)) or name in self.configured:
             self.add(name)
 
     def add(self, name: str) -> None:
         """Offer a quantity, unless only a setting may name it. The history also has those of earlier settings."""
-        if not self.finds or name in self.seen or not (name in self.configured or _can_be_found(name)):
+        if (
+            not self.finds
+            or name in self.seen
+            or not (name in self.configured or _can_be_found(name, self.coordinates))
+        ):
             return
         if name in self.configured or len(self.seen - self.configured) < FOUND_MAX:
             with contextlib.suppress(FilterError):
