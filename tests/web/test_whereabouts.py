@@ -135,3 +135,20 @@ async def test_a_waiting_message_has_only_todays_quantities(tmp_path):
         async with fleet_of(tmp_path, push=push_settings(service), quantities=["temp"]):
             await until(lambda: service.messages["here"])
             assert service.messages["here"][0]["body"] == "temp 9"
+
+
+@pytest.mark.parametrize(
+    ("pair", "reading"),
+    [
+        ("y, x", sent("city-1", temp=4, y=48, x=11)),
+        ("y, x", sent("city-1", temp=4, y=48, x=11, **THERE)),
+        ("lat, lon", {"customer": "city", "temp": 4, **HERE}),
+    ],
+)
+async def test_an_alarm_names_no_coordinates_that_are_on_no_map(tmp_path, pair, reading):
+    async with phones(tmp_path, zones=["away"]) as (fleet, service, http):
+        await fleet.boss.define("away", f"exists temp then when not near({pair}, 10, 10, 300) per customer")
+        await fleet.boss.publish(reading)
+        found = await json_when(http, "/conditions", lambda found: found["active"])
+        await until(lambda: service.messages["here"])
+        assert (found["active"][0]["place"], service.messages["here"][0]["body"]) == (None, "temp 4")

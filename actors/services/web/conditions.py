@@ -129,8 +129,8 @@ class ConditionAlarms:
 
     def _located(self, alarm: Alarm, result: AlarmResult) -> Alarm:
         if alarm.kind == "when":
-            rule, attributes = self._zones.rules.get(alarm.condition), result.attributes()
-            alarm.place = attributes.get(ZONE) or place_of(attributes, rule)
+            rule = self._zones.rules.get(alarm.condition)
+            alarm.place = place_on_map(result, rule)
             alarm.values = {name: alarm.values[name] for name in values_beside(alarm.place, rule, alarm.values)}
         return alarm
 
@@ -271,35 +271,43 @@ class ConditionAlarms:
         result = None if one.what in DISCARDS else result_of(one)
         if result is None or self._whereabouts is None:
             return result
-        attributes, place = result.attributes(), {}
-        has_place = shows_places(self._site.config.web, self._visitor.is_logged_in, result.condition)
-        if has_place and await self._whereabouts.shows(attributes):
-            pair = self._columns.latitude, self._columns.longitude
-            numbers = {name: value for name in pair if isinstance(value := attributes.get(name), int | float)}
-            place = numbers | {ZONE: zone_of(attributes)}
         shown = for_map(result, one, self._columns, self._whereabouts.history.quantities)
-        return shown._replace(payload=msgspec.msgpack.encode(place))
+        return await with_visible_place(shown, self._whereabouts)
 
 
 def for_map(result: AlarmResult, one: Notification, columns: ReadingColumns, quantities: Container[str]) -> AlarmResult:
-    """Replace a result's attributes by what the map shows of them. Its key loses the zone, which is a place."""
+    """Add the station and the values that the map shows of a result. Its key loses the zone, which is a place."""
     if zone_of(attributes := result.attributes()) is not None:
         result = result._replace(key=", ".join(map(str, key_in(attributes)[:-1])))
     station = one.attributes.get(columns.station)
     is_key = station is not None and station in (one.per if isinstance(one.per, tuple) else (one.per,))
     readings = readings_of(one.attributes, columns, one.time)
     values = tuple((each.quantity, each.value) for each in readings if each.quantity in quantities)
-    return result._replace(station=station_name(station) if is_key else None, values=values, payload=b"")
+    return result._replace(station=station_name(station) if is_key else None, values=values)
+
+
+async def with_visible_place(result: AlarmResult, whereabouts: Whereabouts) -> AlarmResult:
+    """Reduce the attributes of a result of `for_map` to the place that a visitor sees, on its map or on its phone."""
+    attributes, history = result.attributes(), whereabouts.history
+    settings = history.config.web
+    names_places = history.visitor.is_logged_in or result.condition in settings.zones
+    if not (names_places and await whereabouts.shows(attributes)):
+        return result._replace(payload=msgspec.msgpack.encode({}))
+    # A rule may test another pair than the map's, and `shows` says nothing about that one.
+    pair = settings.readings.latitude, settings.readings.longitude
+    numbers = {name: value for name in pair if isinstance(value := attributes.get(name), int | float)}
+    return result._replace(payload=msgspec.msgpack.encode(numbers | {ZONE: zone_of(attributes)}))
+
+
+def place_on_map(result: AlarmResult, rule: ZoneRule | None) -> str | None:
+    """Return the zone or the position that is left in a result of `with_visible_place`, if it is a zone alarm."""
+    attributes = result.attributes()
+    return attributes.get(ZONE) or place_of(attributes, rule)
 
 
 def shows_keys(settings: WebSettings, is_logged_in: bool) -> bool:
     """Return whether a visitor sees the keys of alarms, which can name a customer or a patient."""
     return is_logged_in or settings.conditions is not None
-
-
-def shows_places(settings: WebSettings, is_logged_in: bool, condition: str) -> bool:
-    """Return whether a visitor learns the places of a condition's alarms, for the positions that it sees."""
-    return is_logged_in or condition in settings.zones
 
 
 def results_filter(names: list[str] | None = None) -> str:

@@ -12,11 +12,10 @@ import msgspec
 
 from actors.services.web.history import History
 from actors.services.web.portal.extraction import Extract
-from actors.services.web.portal.positions import POSITION, shows_position
+from actors.services.web.portal.positions import POSITION, position_in, shows_position
 from actors.services.web.portal.series import Measurement, StationSeries
 from actors.services.web.portal.stations import Stations
 from actors.services.web.users import POLL_S
-from cluster.readings.reading import station_name
 from cluster.wire.results import reserved_names
 
 
@@ -35,6 +34,9 @@ class Whereabouts:
         """Return whether the visitor sees the position in a result that it may receive."""
         visitor, extractor, scope = self.history.visitor, self.history.extractor, self.history.position_scope
         reading = {name: value for name, value in result.items() if name not in reserved_names("")}
+        station = extractor.station_of(reading)
+        if station is None or position_in(reading, extractor.columns) is None:
+            return False  # no map has this position, whatever the scope
         if not visitor.is_logged_in:
             # A role may name a condition without receiving its readings. A login could read the result anyway.
             permission = await visitor.permission(POLL_S)
@@ -45,8 +47,7 @@ class Whereabouts:
         shows_if = partial(shows_position, scope, with_quantity=with_quantity)
         if shows_if(is_known=has_quantity):
             return True
-        station = station_name(reading.get(extractor.columns.station))
-        return shows_if(is_known=True) and station is not None and await self._is_known(station, retained)
+        return shows_if(is_known=True) and await self._is_known(station, retained)
 
     async def marker(self, station: str, retained: Sequence[Extract]) -> tuple[float, float] | None:
         """Return the newest position of a station that the visitor sees, or None if there is none."""

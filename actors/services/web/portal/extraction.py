@@ -42,7 +42,7 @@ class Extractor:
     def extract(self, attributes: Mapping[str, Value], accepted_s: float) -> Extract | None:
         """Return a publication's offered quantities and its position, or None if it is no reading of a station."""
         columns = self.columns
-        if (station := station_name(attributes.get(columns.station))) is None or message_kind(attributes) != READING:
+        if (station := self.station_of(attributes)) is None:
             return None
         time_s, place = self._clocks.time_s(station, attributes, accepted_s), position_in(attributes, columns)
         fix = place and Measurement.of_fix(fix_time_s(time_s, accepted_s), *place)
@@ -62,6 +62,10 @@ class Extractor:
         if not measurements and POLLUTANTS.isdisjoint(attributes):
             return Extract(station, measurements, fix, "alone")
         return Extract(station, measurements, fix, "with_quantity" if measurements and is_numeric else "other")
+
+    def station_of(self, attributes: Mapping[str, Value]) -> str | None:
+        """Return the station of which a publication is a reading, or None."""
+        return station_name(attributes.get(self.columns.station)) if message_kind(attributes) == READING else None
 
     def has_quantity(self, attributes: Mapping[str, Value]) -> bool:
         """Return whether there is an offered quantity among the attributes. Unlike `extract`, this finds no new one."""

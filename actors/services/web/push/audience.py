@@ -9,13 +9,13 @@ from typing import Final
 import msgspec
 
 from actors.services.web.about import About
-from actors.services.web.conditions import for_map, result_of, shows_keys, shows_places
+from actors.services.web.conditions import for_map, place_on_map, result_of, shows_keys
 from actors.services.web.files import FOLDER
 from actors.services.web.portal.alarm_log import AlarmResult
 from actors.services.web.push.places import AlarmPlaces
 from actors.services.web.push.records import Owner, Phone, PushedAlarm
 from actors.services.web.users import MAP_CLIENT
-from actors.services.web.zones import ConditionZones, place_of, values_beside
+from actors.services.web.zones import ConditionZones, values_beside
 from cluster.client import Notification
 from cluster.conditions.alarms import KEY_CHARACTERS
 from cluster.config import WebSettings
@@ -114,12 +114,9 @@ class Audience:
                 "closes": ended[:TAGS_MAX],
                 "active": active[: max(0, TAGS_MAX - len(ended))],  # the phone must not go on showing these as ended
             }
-        start, ended_s = alarms[0].start, alarms[0].ended_s
+        start, ended_s = await self._places.as_shown(phone.owner, alarms[0].start), alarms[0].ended_s
         rule = self.zones.rules.get(start.condition)
-        is_shown = shows_places(self._settings, bool(phone.owner.user), start.condition)
-        place = place_of(start.attributes(), rule) if is_shown and start.what == "entered" else None
-        if place is not None and not await self._places.shows(phone.owner, start):
-            place = None
+        place = place_on_map(start, rule) if start.what == "entered" else None
         # The alarm may have been stored under other settings.
         values = {name: value for name, value in start.values if name in self._quantities}
         names = values_beside(place, rule, values)

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from actors.services.web.city import MapView
+from actors.services.web.conditions import with_visible_place
 from actors.services.web.feed import extract_from
 from actors.services.web.history import history_of
 from actors.services.web.portal.alarm_log import AlarmResult
@@ -33,7 +34,7 @@ FRESH_S = 5.0
 WAIT_LIMIT_S = 1.0
 """How long after the start of an update alarms wait for it."""
 
-Position = tuple[float, float]
+type Position = tuple[float, float]
 
 
 @dataclass(slots=True)
@@ -70,9 +71,9 @@ class AlarmPlaces:
         self._limits = load_limits(site.config.web.limits)
         self._absent: dict[Visitor, _Absent] = {}  # least recently used first
 
-    async def shows(self, owner: Owner, start: AlarmResult) -> bool:
-        """Return whether the owner's map shows the position in a result."""
-        return await self._whereabouts(self._visitor(owner)).shows(start.attributes())
+    async def as_shown(self, owner: Owner, start: AlarmResult) -> AlarmResult:
+        """Return a stored result with only as much of its place as the owner's map shows."""
+        return await with_visible_place(start, self._whereabouts(self._visitor(owner)))
 
     def locator(self, station: str, result: Mapping[str, Any]) -> Callable[[Owner], Awaitable[Position | None]]:
         """Return a function that locates one alarm for an owner, or returns None if its map does not show where."""
