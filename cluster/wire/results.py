@@ -129,6 +129,11 @@ def key_in(result: Mapping[str, Any]) -> list[Any]:
     return [result[one] for one in _KEY_PARTS if one in result] or ([result["key"]] if "key" in result else [])
 
 
+def key_of(result: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the attributes by which a result's condition groups its readings, with their values."""
+    return {name: result[name] for name in str(result.get(PER_ATTRIBUTE, "")).split(PER_SEPARATOR) if name in result}
+
+
 def take_facts(publisher: str, sequence: int, attributes: dict[str, Any]) -> Facts | None:
     """Decode a condition result's metadata and remove its hidden attributes. Return None for other publications."""
     if not publisher.startswith(PUBLISHER_PREFIX) or SCOPE_ATTRIBUTE not in attributes:

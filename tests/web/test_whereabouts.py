@@ -6,6 +6,7 @@ import pytest
 
 from actors.services.web import zones
 from actors.services.web.push import outbox, places, runner
+from cluster.client import connect
 from tests.support.sinks import FAST_RETRY_S
 from tests.support.waiting import until
 from tests.support.web.push import PushService, push_settings, register
@@ -152,3 +153,33 @@ async def test_an_alarm_names_no_coordinates_that_are_on_no_map(tmp_path, pair, 
         found = await json_when(http, "/conditions", lambda found: found["active"])
         await until(lambda: service.messages["here"])
         assert (found["active"][0]["place"], service.messages["here"][0]["body"]) == (None, "temp 4")
+
+
+CELL = "53373, 142112"  # of HERE
+
+
+@pytest.mark.parametrize(
+    ("per", "is_shown", "key"),
+    [
+        ("customer, unit, cell(lat, lon, 100)", False, "city, 7"),
+        ("customer, unit, cell(lat, lon, 100)", True, f"city, 7, {CELL}"),
+        ("publisher(), cell(lat, lon, 100)", False, "boss/7"),
+        ("lat, lon", False, ""),
+        ("lat, lon", True, "48, 11"),
+        ("unit, gps_lat, gps_lon", True, "7"),
+        ("cell(lat, lon, 100)", False, CELL),
+    ],
+)
+async def test_a_key_has_a_place_only_if_that_is_shown_or_it_names_no_device(tmp_path, monkeypatch, per, is_shown, key):
+    monkeypatch.setitem(ROLES, "public", {"receive": 'customer == "city" or condition == "keyed"'})
+    async with phones(tmp_path, conditions=["keyed"], zones=["keyed"]) as (fleet, service, http):
+        await fleet.boss.define("keyed", f"exists unit then when unit > 0 per {per}")
+        reading = sent("city-1", unit=7, gps_lat="48.00001", gps_lon=11.00001, **HERE) | (
+            {"temp": 4} if is_shown else {}
+        )
+        async with connect(fleet.broker.url, user="boss", password="ssob", client_id="boss/7") as gateway:
+            await gateway.publish(reading)
+        found = await json_when(http, "/conditions", lambda found: found["active"])
+        await until(lambda: service.messages["here"])
+        assert found["active"][0]["key"] == key
+        assert service.messages["here"][0]["title"] == (f"keyed: {key}" if key else "keyed")

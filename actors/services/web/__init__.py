@@ -10,6 +10,7 @@
     sockets, feed    connect portal/ to the browsers and to the cluster
     alarms           lists the times when stations crossed a limit
     conditions       lists the alarms of the cluster's conditions
+    alarm_keys       prints an alarm's key without the parts that would locate a hidden device
     zones            their zones, and who may see them
     whereabouts      whether a visitor sees where an alarm's device is
     push/            sends those alarms to visitors' phones

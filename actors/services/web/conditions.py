@@ -21,6 +21,7 @@ from aiohttp import web
 
 from actors.services.sinks.alarms import condition_of
 from actors.services.web import users
+from actors.services.web.alarm_keys import printed_key
 from actors.services.web.files import StaticBody
 from actors.services.web.portal.alarm_log import (
     DISCARDS,
@@ -31,6 +32,7 @@ from actors.services.web.portal.alarm_log import (
     AlarmResult,
     alarms_of,
 )
+from actors.services.web.portal.coordinates import CoordinateNames
 from actors.services.web.site import Site
 from actors.services.web.users import Visitor
 from actors.services.web.whereabouts import Whereabouts
@@ -43,7 +45,7 @@ from cluster.helpers.turns import in_turns
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
 from cluster.rules.expression import ZONE
-from cluster.wire.results import ANY_SEVERITY, NAME_ATTRIBUTE, SEVERITIES, SEVERITY_ATTRIBUTE, key_in
+from cluster.wire.results import ANY_SEVERITY, NAME_ATTRIBUTE, SEVERITIES, SEVERITY_ATTRIBUTE
 
 log = logging.getLogger("kittiwake.web")
 
@@ -271,14 +273,20 @@ class ConditionAlarms:
         result = None if one.what in DISCARDS else result_of(one)
         if result is None or self._whereabouts is None:
             return result
-        shown = for_map(result, one, self._columns, self._whereabouts.history.quantities)
+        quantities = self._whereabouts.history.quantities
+        shown = for_map(result, one, self._columns, quantities, quantities.coordinates)
         return await with_visible_place(shown, self._whereabouts)
 
 
-def for_map(result: AlarmResult, one: Notification, columns: ReadingColumns, quantities: Container[str]) -> AlarmResult:
-    """Add the station and the values that the map shows of a result. Its key loses the zone, which is a place."""
-    if zone_of(attributes := result.attributes()) is not None:
-        result = result._replace(key=", ".join(map(str, key_in(attributes)[:-1])))
+def for_map(
+    result: AlarmResult,
+    one: Notification,
+    columns: ReadingColumns,
+    quantities: Container[str],
+    coordinates: CoordinateNames,
+) -> AlarmResult:
+    """Add the station and the values that the map shows of a result, and remove the place from its key."""
+    result = result._replace(key=printed_key(result.attributes(), coordinates))
     station = one.attributes.get(columns.station)
     is_key = station is not None and station in (one.per if isinstance(one.per, tuple) else (one.per,))
     readings = readings_of(one.attributes, columns, one.time)
@@ -287,7 +295,10 @@ def for_map(result: AlarmResult, one: Notification, columns: ReadingColumns, qua
 
 
 async def with_visible_place(result: AlarmResult, whereabouts: Whereabouts) -> AlarmResult:
-    """Reduce the attributes of a result of `for_map` to the place that a visitor sees, on its map or on its phone."""
+    """Reduce the attributes of a result of `for_map` to the place that a visitor sees, on its map or on its phone.
+
+    If the visitor sees the place, the key gets its cell or coordinates back.
+    """
     attributes, history = result.attributes(), whereabouts.history
     settings = history.config.web
     names_places = history.visitor.is_logged_in or result.condition in settings.zones
@@ -296,7 +307,9 @@ async def with_visible_place(result: AlarmResult, whereabouts: Whereabouts) -> A
     # A rule may test another pair than the map's, and `shows` says nothing about that one.
     pair = settings.readings.latitude, settings.readings.longitude
     numbers = {name: value for name in pair if isinstance(value := attributes.get(name), int | float)}
-    return result._replace(payload=msgspec.msgpack.encode(numbers | {ZONE: zone_of(attributes)}))
+    # The attributes that are stored for phones lack a very long key.
+    key = printed_key(attributes, history.quantities.coordinates, visible=pair) or result.key
+    return result._replace(key=key, payload=msgspec.msgpack.encode(numbers | {ZONE: zone_of(attributes)}))
 
 
 def place_on_map(result: AlarmResult, rule: ZoneRule | None) -> str | None:

@@ -12,18 +12,19 @@ from actors.services.web.about import About
 from actors.services.web.conditions import for_map, place_on_map, result_of, shows_keys
 from actors.services.web.files import FOLDER
 from actors.services.web.portal.alarm_log import AlarmResult
+from actors.services.web.portal.coordinates import CoordinateNames
 from actors.services.web.push.places import AlarmPlaces
 from actors.services.web.push.records import Owner, Phone, PushedAlarm
 from actors.services.web.users import MAP_CLIENT
 from actors.services.web.zones import ConditionZones, values_beside
 from cluster.client import Notification
 from cluster.conditions.alarms import KEY_CHARACTERS
-from cluster.config import WebSettings
+from cluster.config import Config
 from cluster.language.geo import metres_between
 from cluster.messages import HTTP_LISTENER
 from cluster.readings.reading import ReadingColumns
 from cluster.users.gate import Gate, LoggedIn, LoginRefused
-from cluster.wire.results import PER_ATTRIBUTE, SCOPE_ATTRIBUTE
+from cluster.wire.results import PER_ATTRIBUTE, reserved_names
 
 PAYLOAD_BYTES: Final = 4096
 """How much of a result's attributes is stored, to check the owner's permission again before each attempt."""
@@ -33,15 +34,14 @@ TAGS_MAX: Final = 100
 
 
 class Audience:
-    def __init__(
-        self, settings: WebSettings, about: About, gate: Gate, zones: ConditionZones, places: AlarmPlaces
-    ) -> None:
+    def __init__(self, config: Config, about: About, gate: Gate, zones: ConditionZones, places: AlarmPlaces) -> None:
         self.zones = zones
         self._places = places
-        self._settings = settings
+        self._settings = config.web
+        self._coordinates = CoordinateNames.of(config)
         self._gate = gate
         self._quantities = about.quantities
-        self._columns = ReadingColumns(**msgspec.structs.asdict(settings.readings))
+        self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
         self._words = {
             path.stem: msgspec.json.decode(path.read_bytes(), type=dict[str, str])
             for path in FOLDER.glob("words/*.json")
@@ -51,7 +51,7 @@ class Audience:
         """Return what is stored of a result that starts an alarm, or None if it is about a ranking."""
         if (result := result_of(notification)) is None or "since" not in notification.attributes:
             return None
-        result = for_map(result, notification, self._columns, self._quantities)
+        result = for_map(result, notification, self._columns, self._quantities, self._coordinates)
         station = result.station and result.station[:KEY_CHARACTERS]
         return result._replace(
             key=result.key[:KEY_CHARACTERS], station=station, payload=_shortened(notification._payload)
@@ -107,10 +107,11 @@ class Audience:
             ended = [alarm.tag for alarm in alarms if alarm.ended_s]
             title = words["push.many"].format(count=len(alarms), active=len(alarms) - len(ended))
             active = [alarm.tag for alarm in alarms if not alarm.ended_s]
+            starts = [await self._places.as_shown(phone.owner, one.start) for one in alarms[:TAGS_MAX]]
             return {
                 "tag": f"from-{alarms[0].tag}",
                 "title": title,
-                "body": " · ".join(self._title(phone, one.start) for one in alarms[:TAGS_MAX])[:TEXT_CHARACTERS],
+                "body": " · ".join(self._title(phone, one) for one in starts)[:TEXT_CHARACTERS],
                 "closes": ended[:TAGS_MAX],
                 "active": active[: max(0, TAGS_MAX - len(ended))],  # the phone must not go on showing these as ended
             }
@@ -147,13 +148,13 @@ class Audience:
 
 
 def _shortened(payload: bytes) -> bytes:
-    """Drop the longest attributes of a large result, but not those that grant access to it."""
+    """Drop the longest attributes of a large result, but not its key and those that grant access to it."""
     if len(payload) <= PAYLOAD_BYTES:
         return payload
     values = msgspec.msgpack.decode(payload, type=dict[str, msgspec.Raw])
     sizes = {name: len(name) + len(value) for name, value in values.items()}
     per = bytes(values.get(PER_ATTRIBUTE, b"")).decode(errors="replace").split("\n")
-    needed = {SCOPE_ATTRIBUTE, PER_ATTRIBUTE, "condition", *per}
+    needed = reserved_names("").union(per)
     # The needed attributes come first, unless they are very large, and then the others from short to long.
     names = sorted(values, key=lambda name: (name not in needed or sizes[name] > PAYLOAD_BYTES // 4, sizes[name]))
     totals = accumulate(sizes[name] for name in names)

@@ -132,7 +132,7 @@ class PushRunner:
         places = AlarmPlaces(self._site, self._users, self._view_of, reader)
         try:
             async with reader, asyncio.TaskGroup() as tasks:
-                audience = Audience(config.web, self._about, gate, ConditionZones(self._site), places)
+                audience = Audience(config, self._about, gate, ConditionZones(self._site), places)
                 outbox = PushOutbox(records, audience, sender, self._progress, tasks)
                 muting = MutingDestination(PUSH_CLIENT_ID, outbox, source, self._record_failure, ignores_mutes=False)
                 await muting.load()

@@ -19,7 +19,6 @@ from actors.broker.clients.service_login import internal_client
 from actors.broker.storage.store import store_path
 from actors.services.web.conditions import result_of, results_filter
 from actors.services.web.console.alarms.records import FRESH_S, RecordStore
-from actors.services.web.console.alarms.rules import key_of
 from actors.services.web.console.watch import ClusterWatch
 from actors.services.web.portal.alarm_log import AlarmResult
 from cluster.conditions.alarms import KEY_CHARACTERS, AlarmId, alarm_effect
@@ -27,7 +26,7 @@ from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.files import stamp_of
 from cluster.helpers.turns import in_turns
-from cluster.wire.results import NOTE_ATTRIBUTE, reserved_names
+from cluster.wire.results import NOTE_ATTRIBUTE, key_of, reserved_names
 
 WHAT: Final = "alarm-history"
 ALARMS_MAX = 10_000

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from actors.services.web.console.alarms.rules import form_of, key_of
+from actors.services.web.console.alarms.rules import form_of
 from cluster.conditions.definition import UNRESTRICTED, per_attributes
 from cluster.language.holds import normal_matches
 from cluster.language.inputs import atom_inputs
@@ -12,7 +12,7 @@ from cluster.messages import Definition
 from cluster.rules.keys import MAX_KEY_PARTS
 from cluster.users.permission import Permission
 from cluster.users.result_grants import ResultGrants
-from cluster.wire.results import NAME_ATTRIBUTE, PER_ATTRIBUTE, SCOPE_ATTRIBUTE, key_in, per_text
+from cluster.wire.results import NAME_ATTRIBUTE, PER_ATTRIBUTE, SCOPE_ATTRIBUTE, key_in, key_of, per_text
 
 
 class MuteRights:

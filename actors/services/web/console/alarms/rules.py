@@ -17,7 +17,7 @@ from cluster.rules.expression import LastValue
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.parser import parse_rule
 from cluster.users.permission import Permission
-from cluster.wire.results import PER_ATTRIBUTE, PER_SEPARATOR, reserved_names
+from cluster.wire.results import reserved_names
 
 VALUES_SHOWN: Final = 4
 VALUE_CHARACTERS: Final = 100
@@ -31,11 +31,6 @@ def parsed(name: str, text: str, of: tuple[str, ...]) -> Definition:
 @lru_cache(maxsize=1024)
 def form_of(filter: str) -> NormalForm:
     return normal_form(tree_of_text(filter, WIDEST_LIMITS), WIDEST_LIMITS)
-
-
-def key_of(result: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the attributes by which a result's condition groups its readings, with their values."""
-    return {name: result[name] for name in str(result.get(PER_ATTRIBUTE, "")).split(PER_SEPARATOR) if name in result}
 
 
 def rule_text(one: Definition | None, permission: Permission) -> str:

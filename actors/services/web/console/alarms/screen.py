@@ -25,7 +25,7 @@ from actors.services.web.console.alarms.changes import Changes, answer_in_time
 from actors.services.web.console.alarms.editor import ConditionEditor
 from actors.services.web.console.alarms.muting import MuteRights, device_in
 from actors.services.web.console.alarms.records import RecordStore
-from actors.services.web.console.alarms.rules import key_of, parsed, rule_text, tested_by, thresholds_of, values_of
+from actors.services.web.console.alarms.rules import parsed, rule_text, tested_by, thresholds_of, values_of
 from actors.services.web.console.alarms.selections import Selections
 from actors.services.web.console.alarms.trial import KEY_CHARACTERS
 from actors.services.web.console.devices.screen import DeviceAlarm, DeviceAlarms, DevicesScreen
@@ -43,7 +43,7 @@ from cluster.helpers.turns import in_turns
 from cluster.messages import Definition
 from cluster.messages.documents import Document
 from cluster.readings.reading import ReadingColumns
-from cluster.wire.results import SEVERITIES, SEVERITY_ATTRIBUTE
+from cluster.wire.results import SEVERITIES, SEVERITY_ATTRIBUTE, key_of
 
 SHOWN: Final = 100
 SUMMARISED: Final = 5
