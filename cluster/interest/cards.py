@@ -72,6 +72,11 @@ class SourceCard:
         return f"SourceCard({self.publisher!r}, {self.number}, {self.announcement!r}, details={self.details!r})"
 
 
+def without_details(card: SourceCard) -> SourceCard:
+    """Return a card with only what the source has announced about its readings."""
+    return SourceCard(card.publisher, card.number, card._form) if card.details else card
+
+
 def could_match(card: SourceCard, form: NormalForm) -> bool:
     """Return whether a filter can be true for the announced attributes and the details. Others count as absent."""
     return any(_overlaps(known, conjunction) for known in card._known for conjunction in form)

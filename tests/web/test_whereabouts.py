@@ -183,3 +183,24 @@ async def test_a_key_has_a_place_only_if_that_is_shown_or_it_names_no_device(tmp
         await until(lambda: service.messages["here"])
         assert found["active"][0]["key"] == key
         assert service.messages["here"][0]["title"] == (f"keyed: {key}" if key else "keyed")
+
+
+@pytest.mark.parametrize(
+    ("user", "scope", "expected"),
+    [
+        (None, None, [[40, 11, 41, 12]]),
+        (None, "known_devices", [[40.5, 11.5, 40.5, 11.5], [48, 11, 48, 11]]),
+        ("boss", None, [[40.5, 11.5, 40.5, 11.5], [48, 11, 48, 11], [49.3, 11, 49.3, 11]]),
+    ],
+)
+async def test_coverage_treats_a_described_position_like_one_without_a_quantity(tmp_path, user, scope, expected):
+    async with fleet_of(tmp_path, positions=scope) as fleet:
+        for announced, details in (
+            ({"temp": float}, HERE),
+            ({"speed": float}, THERE | {"temp": 4}),
+            ({"temp": float, "lat": (40, 41), "lon": (11, 12)}, {"lat": 40.5, "lon": 11.5}),
+        ):
+            await (await fleet.boss.advertise({"customer": "city"}, **announced)).describe(details)
+        http = await fleet.visitor(user)
+        async with await asking(http, "temp"):
+            await json_when(http, "/coverage?quantity=temp", lambda found: found.get("sources") == expected)

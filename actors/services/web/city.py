@@ -61,6 +61,7 @@ class MapView:
         self._zones: ConditionZones = ConditionZones(site) if first is None else first._zones
         self.whereabouts = Whereabouts(self._history, portal.city)
         self._conditions = ConditionAlarms(site, visitor, self.whereabouts, self._zones)
+        coverage = Coverage(portal, settings.readings, self._history.position_scope, self._sockets.feed.sources)
         charts = ChartRoutes(self._history, self._waiting)
         self.routes: dict[str, Handler] = {
             **self.constant,
@@ -69,7 +70,7 @@ class MapView:
             "/alarms": Alarms(portal, self._history, about, self._known_groups).serve,
             "/conditions": self._conditions.serve,
             "/zones": self._conditions.serve_zones,
-            "/coverage": Coverage(portal, settings.readings, self._sockets.feed.sources).serve,
+            "/coverage": coverage.serve,
             "/history": charts.as_json,
             "/history.csv": charts.as_csv,
             "/track": charts.track,

@@ -1,7 +1,8 @@
 """`GET /coverage?quantity=no2[&area=S,W,N,E]`: the announced sources of a quantity, and the gaps between them.
 
 Stations with a current reading cover their quadrant too, because most devices publish without announcing. Visitors get
-the sources' positions, but not their client ids or details.
+the sources' positions, but not their client ids or details. An announcement of a quantity and a position counts like a
+reading of both. A position among the details is in no reading, so it counts like one without a quantity.
 """
 
 import asyncio
@@ -13,14 +14,15 @@ import msgspec
 from aiohttp import web
 
 from actors.services.web.alarms import read_map_query
+from actors.services.web.portal.positions import Scope, shows_position
 from actors.services.web.portal.query import MapQuery
 from actors.services.web.portal.viewers import Portal
 from cluster.config import WebReadings
 from cluster.errors import KittiwakeError
-from cluster.interest.cards import SourceCard, could_match
+from cluster.interest.cards import SourceCard, could_match, without_details
 from cluster.interest.gaps import Box, find_gaps, region_of
 from cluster.language.geo import is_place
-from cluster.language.normal import NUMBER, Kinds
+from cluster.language.normal import NUMBER, Kinds, NormalForm
 
 LEVELS = 4  # the depth of the quadtree in which gaps are found, counting the area itself
 SOURCES_MAX = 1_000
@@ -37,12 +39,16 @@ class Coverage:
     """Handles `GET /coverage`.
 
     Args:
+        scope: Which positions the visitor sees.
         sources: Returns the cluster's sources. Raises KittiwakeError.
     """
 
-    def __init__(self, portal: Portal, names: WebReadings, sources: Callable[[], Awaitable[list[SourceCard]]]) -> None:
+    def __init__(
+        self, portal: Portal, names: WebReadings, scope: Scope, sources: Callable[[], Awaitable[list[SourceCard]]]
+    ) -> None:
         self._portal = portal
         self._names = names
+        self._scope = scope
         self._sources = sources
         self._cards: list[SourceCard] = []  # a card is what a source has announced about its readings
         self._regions: dict[str, set[Box]] = {}
@@ -83,14 +89,17 @@ class Coverage:
             if (stations.clock_s or 0) - row.time_s <= max(2 * row.interval_s, OLD_S_MIN)
         }
 
+    def _visible_region(self, card: SourceCard, form: NormalForm) -> Box | None:
+        """Return where the visitor sees a source, or None if it is hidden or does not match the filter."""
+        announced = without_details(card)
+        if not shows_position(self._scope, with_quantity=False, is_known=could_match(announced, form)):
+            card = announced
+        return region_of(card, self._names.latitude, self._names.longitude) if could_match(card, form) else None
+
     def _document(self, query: MapQuery, stations: set[Box]) -> dict[str, object]:
         if query.quantity not in self._regions:
             form = ((Kinds(query.quantity, NUMBER),),)  # the filter "QUANTITY is number" in normal form
-            found = (
-                region_of(card, self._names.latitude, self._names.longitude)
-                for card in self._cards
-                if could_match(card, form)
-            )
+            found = (self._visible_region(card, form) for card in self._cards)
             self._regions[query.quantity] = {
                 one for one in found if one and is_place(one.south, one.west) and is_place(one.north, one.east)
             }

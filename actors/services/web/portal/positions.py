@@ -35,7 +35,7 @@ is the rest.
 def shows_position(scope: Scope, *, with_quantity: bool, is_known: bool) -> bool:
     """Return whether a visitor sees the position in a reading that it may receive.
 
-    Markers, tracks, the places of alarms and the circles of phones all follow this rule.
+    Markers, tracks, sources, the places of alarms and the circles of phones all follow this rule.
 
     Args:
         with_quantity: Whether the coordinates are numbers in a reading of a quantity that the map offers today.
