@@ -75,8 +75,10 @@ async def test_a_track_follows_todays_quantities_and_scope(tmp_path, is_released
         as_in_0_26(tmp_path)
     if output == "deleted":
         shutil.rmtree(tmp_path / "output")
+    # Only the output tells whether the bus's first position came with `no2`, or with `speed` in a reading of its own.
+    proven = BESIDE_A_QUANTITY if output == "kept" else BESIDE_A_QUANTITY | {"bus": [62]}
     for quantities, scope, shown in (
-        (["no2", "door"], None, BESIDE_A_QUANTITY),
+        (["no2", "door"], None, proven),
         (["no2", "door"], "known_devices", OF_KNOWN_DEVICES),
         (["no2", "door"], "all", EVERY_POSITION),
         (["no2", "door", "speed"], None, EVERY_POSITION),  # nothing was lost
@@ -89,6 +91,16 @@ async def test_a_track_follows_todays_quantities_and_scope(tmp_path, is_released
                 name: [one.latitude for one in past.fixes] for name, past in (await history.past("no2", 99)).items()
             }
             assert markers == {name: shown[name] for name in ("roof", "ahead", "bus", "car")}
+
+
+@pytest.mark.parametrize("hidden", [{"speed": 9}, {"door": "open"}])
+async def test_an_offered_reading_with_the_same_time_does_not_show_a_hidden_position(tmp_path, hidden):
+    write(
+        tmp_path, [at("bus", 50, 60, no2=1), at("bus", 9, 61, **hidden), {"station": "bus", "time": NOW - 9, "no2": 2}]
+    )
+    for listed, shown in ((["no2", *hidden], [60, 61]), (["no2"], [60])):
+        async with history_with(tmp_path, listed) as history:
+            assert await latitudes(history, "bus") == shown
 
 
 async def test_the_route_hides_the_track_of_a_device_whose_quantity_is_no_longer_listed(tmp_path):

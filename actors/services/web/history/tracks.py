@@ -8,9 +8,11 @@ A position from another offer had *some* quantity of that offer. It counts as `w
 that today's offer has that quantity too:
 
 * All of the station's quantities that may have come with a position are offered today, or
-* the station has a value of such an offered quantity with the position's time.
+* at the position's time, the station has a value of such an offered quantity, and of no other. Two readings may have
+  the same time, so the position could otherwise belong to the one that is hidden.
 
-The second test misses a position that was dated by its arrival. A new offer therefore also indexes the output again.
+The second test misses a position that was dated by its arrival, or that came with quantities of both kinds. A new offer
+therefore also indexes the output again.
 """
 
 import hashlib
@@ -76,17 +78,24 @@ class Tracks:
     def _has_offered_quantity(self, station: str) -> str | None:
         """Return the condition for a station's positions from other offers. It is empty for all, and None for none."""
         all_series, all_states = self._index.located_series(station), self._state_timelines(station)
-        series = [str(number) for name, number in all_series.items() if name in self._offer.quantities]
-        states = [str(number) for name, number in all_states.items() if name in self._offer.states]
+        series = {number for name, number in all_series.items() if name in self._offer.quantities}
+        states = {number for name, number in all_states.items() if name in self._offer.states}
         if not series and not states:
             return None
-        if len(series) == len(all_series) and len(states) == len(all_states):
+        other_series, other_states = set(all_series.values()) - series, set(all_states.values()) - states
+        if not other_series and not other_states:
             return ""
-        return (
-            f"(exists (select 1 from reading where series in ({','.join(series)}) and reading.time = report.time) or "
-            f"exists (select 1 from report as state where timeline in ({','.join(states)}) and time = report.time))"
-        )
+        return f"{_has_value(series, states)} and not {_has_value(other_series, other_states)}"
 
     def _state_timelines(self, station: str) -> dict[str, int]:
         numbers = {name: self._index.timelines.id_of(Timeline("state", name, station)) for name in self._states}
         return {name: number for name, number in numbers.items() if number is not None}
+
+
+def _has_value(series: Collection[int], states: Collection[int]) -> str:
+    """Return the SQL condition that one of these series or timelines has a value with a position's time."""
+    series_ids, state_ids = (",".join(map(str, numbers)) for numbers in (series, states))
+    return (
+        f"(exists (select 1 from reading where series in ({series_ids}) and reading.time = report.time) or "
+        f"exists (select 1 from report as state where timeline in ({state_ids}) and time = report.time))"
+    )
