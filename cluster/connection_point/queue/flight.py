@@ -35,6 +35,11 @@ class Flight:
         self._batches.append((self.sent, size))
         self._bytes += size
 
+    def widen(self) -> None:
+        """Raise the limits by what is in flight, so that a whole window can be sent without another report."""
+        self.window += self.sent - self.consumed
+        self._limit_bytes += self._bytes
+
     def bypass(self, count: int) -> None:
         """Count notifications as both sent and consumed, because the client will not acknowledge them.
 

@@ -47,7 +47,8 @@ def _grant_nothing(former, *_):
 
 
 def _full_window():
-    return after("client.core.move.FormerSession.__init__", _grant_nothing)()
+    sdk = after("client.core.move.FormerSession.__init__", _grant_nothing)
+    return together(sdk(), returns(".queue.flight.Flight.widen")())
 
 
 def _wider_offer(old, cargo):
