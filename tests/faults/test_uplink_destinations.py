@@ -81,7 +81,8 @@ async def open_row(directory, kind, script):
     if kind == "link":
         source, destination, route, _ = Link("home", "other", LinkOptions()).to_mqtt()
     else:
-        source, destination, route = SubscribingSource("up"), PublishingDestination("house"), Route(stamp=gateway_stamp)
+        destination = PublishingDestination("house", compress=False, asks_interest=False)  # the fake knows neither
+        source, route = SubscribingSource("up"), Route(stamp=gateway_stamp)
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server, edge_broker(directory) as home:
         url = f"kittiwake://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         started = running_uplink(

@@ -212,7 +212,8 @@ class World:
             tasks.append(asyncio.create_task(copy(far_reader, writer, records.pop())))
 
         self.stack.push_async_callback(end)
-        server = await self.enter(await asyncio.start_server(accept, "127.0.0.1", 0))
+        server = await asyncio.start_server(accept, "127.0.0.1", 0)
+        self.stack.callback(server.close)  # `wait_closed` would wait for the clients, which end later
         return server.sockets[0].getsockname()[1]
 
     async def tapped_url(self, key, broker, **options):

@@ -52,7 +52,9 @@ def start(tmp_path: Path) -> Iterator[Start]:
     def started(name: str, at_signal: str = ENDS) -> tuple[Config, subprocess.Popen[bytes]]:
         config = Config(name=name, data_directory=str(tmp_path / name))
         program = f"import os, signal, time; {at_signal.format(path=str(run_path(config)))}; print(flush=True)"
-        process = subprocess.Popen([sys.executable, "-c", f"{program}; time.sleep(600)"], stdout=subprocess.PIPE)
+        # Python would handle a signal that arrives just before one long sleep only after that sleep.
+        waiting = "for _ in range(6000): time.sleep(0.1)"
+        process = subprocess.Popen([sys.executable, "-c", f"{program}\n{waiting}"], stdout=subprocess.PIPE)
         processes.append(process)
         assert process.stdout is not None
         process.stdout.readline()
