@@ -57,6 +57,7 @@ def update_helpers(folder: Path) -> None:
     """Replace the exported helpers by the current ones, which know how to start and crash this source."""
     for path in [
         ROOT / "tests/conftest.py",
+        ROOT / "tests/properties/leaks.py",  # the baseline's version does not end on Python 3.14
         *ROOT.glob("tests/support/**/*.py"),
         *ROOT.glob("tests/unit/**/*support.py"),
     ]:
@@ -73,7 +74,7 @@ def expected_failures() -> dict[str, str]:
         if change["step"] not in changelog_since_baseline():
             raise click.ClickException(f"expected_failures.toml: the changelog has no upgrade step {change['step']!r}")
     return {
-        test: f"{kind}: {change['reason']}"
+        test: f"{kind}{' and hangs' if change.get('hangs') else ''}: {change['reason']}"
         for kind, changes in kinds.items()
         for change in changes
         for test in change["tests"]
