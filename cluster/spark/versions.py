@@ -1,4 +1,4 @@
-"""Refuses a Spark or a Java that is too old, whoever has started it.
+"""Refuses a Spark or a Java that is too old, also in a session that the caller has started.
 
 A standalone master has no request for its version. It drops the registration of a driver whose classes differ from its
 own, and the driver would wait for a minute and then blame the network. `refusing_other_masters` ends that wait.

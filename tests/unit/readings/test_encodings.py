@@ -7,6 +7,7 @@ from click.testing import CliRunner
 
 from actors.cli import main
 from cluster.readings import ReadingsError, TableOptions, contents, open_readings
+from cluster.readings.tabular import CsvFile
 
 FILES = {"a.csv": "station,no2\nBrno,1\nPlzeň,2\n", "a.jsonl": '{"station":"Brno"}\n\n{"station":"Plzeň"}\n'}
 
@@ -39,6 +40,7 @@ def test_the_sample_of_a_pipe_has_its_encoding():
         with open(writing, "wb") as pipe:
             pipe.write(FILES["a.csv"].encode("utf-16"))
         readings = open_readings(f"/dev/fd/{reading}", "csv", TableOptions(encoding="utf-16"))
+        assert isinstance(readings, CsvFile)
         assert (
             list(readings.sample()) == list(readings) == [{"station": "Brno", "no2": 1}, {"station": "Plzeň", "no2": 2}]
         )
