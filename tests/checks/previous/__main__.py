@@ -74,7 +74,7 @@ def expected_failures() -> dict[str, str]:
         if change["step"] not in changelog_since_baseline():
             raise click.ClickException(f"expected_failures.toml: the changelog has no upgrade step {change['step']!r}")
     return {
-        test: f"{kind}{' and hangs' if change.get('hangs') else ''}: {change['reason']}"
+        test: f"{kind}{'' if change.get('run', True) else ', not run'}: {change['reason']}"
         for kind, changes in kinds.items()
         for change in changes
         for test in change["tests"]

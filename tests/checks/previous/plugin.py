@@ -53,8 +53,8 @@ def pytest_collection_modifyitems(items):
         if not cases:
             problems.append(f"{test} is an expected failure, but is not selected")
         for item in cases:
-            hangs = reason.partition(":")[0].endswith(" and hangs")
-            item.add_marker(pytest.mark.xfail(reason=reason, strict=True, run=not hangs))
+            runs = not reason.partition(":")[0].endswith(", not run")
+            item.add_marker(pytest.mark.xfail(reason=reason, strict=True, run=runs))
     result = yield  # applies the tiers, -m and -k
     if SELECTION["cases"] not in (None, len(items)):
         problems.append(f"{len(items)} cases are selected, but CASES in release.py has {SELECTION['cases']}")

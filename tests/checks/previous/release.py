@@ -20,6 +20,7 @@ MOVED = {
     **{f"actors.{name}": f"actors.{folder}.{name}" for folder, names in _ACTORS.items() for name in names.split()},
     **{f"cluster.helpers.{name}": f"cluster.language.{name}" for name in ("cut_lists", "empties", "values")},
     **{f"cluster.helpers.{name}": f"cluster.{name}" for name in ("failure_policy", "quota")},
+    "node_modules/eventsource": "node_modules/eventsource/dist/index.js",  # version 5 cannot be loaded by its folder
 }
 """The modules and packages that have moved since: the new name by the old one."""
 
