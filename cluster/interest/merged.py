@@ -40,7 +40,8 @@ def merged_filter(announcement: NormalForm, forms: Iterable[NormalForm]) -> Norm
     The result omits the tests that the announcement implies, so it is meaningful only for announced readings. It is
     empty if no filter can match, and EVERYTHING if all readings are wanted. Its text fits the default filter limits.
     """
-    # Expressions and `matches` have no hull, so they are left out. The tests beside it select nearly the same topics.
+    # Expressions and `matches` tests cannot be merged into a range or a prefix, so they are left out, which widens the
+    # filter. The other tests of a topic pattern select nearly the same topics as its `matches` test.
     conjunctions = [tuple(filterfalse(is_topic_test, without_terms(one))) for form in forms for one in form]
     if len(conjunctions) > INPUT_MAX or not all(conjunctions):
         return EVERYTHING

@@ -22,7 +22,7 @@ from cluster.spark.java import MAJOR, fault_of
 
 SPARK_MIN = (4, 3)
 LOOK_S = 1.0
-"""Seconds between two looks at a driver that is starting. A master of the same version answers sooner."""
+"""The interval at which a starting Spark driver is polled. A master of the same version registers it sooner."""
 
 # With VALUES, the driver evaluates the query itself, so the cluster needs no free executor.
 _JAVA_VERSION = "SELECT java_method('java.lang.System', 'getProperty', 'java.version') FROM VALUES (1)"

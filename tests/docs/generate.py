@@ -65,7 +65,7 @@ TUNING = {
     ),
     "output": ("segment_bytes", "compact_below_bytes", "compact_to_bytes"),
 }
-"""The keys that few users can judge, by section. They follow the others in a table of their own."""
+"""The tuning keys, by section. The reference lists them in a separate table, because few users need them."""
 
 
 def _settings_table(settings):

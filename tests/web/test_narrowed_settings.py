@@ -75,7 +75,7 @@ async def test_a_track_follows_todays_quantities_and_scope(tmp_path, is_released
         as_in_0_26(tmp_path)
     if output == "deleted":
         shutil.rmtree(tmp_path / "output")
-    # Only the output tells whether the bus's first position came with `no2`, or with `speed` in a reading of its own.
+    # Only the output shows whether the bus's first position came with `no2`, or with `speed` in a reading of its own.
     proven = BESIDE_A_QUANTITY if output == "kept" else BESIDE_A_QUANTITY | {"bus": [62]}
     for quantities, scope, shown in (
         (["no2", "door"], None, proven),
