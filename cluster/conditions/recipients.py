@@ -50,11 +50,6 @@ def sinks_of(definition: Definition, filters_by_sink_name: Mapping[str, str]) ->
     return selects_all
 
 
-def asks_for_results(text: str) -> bool:
-    """Return whether a sink's filter tests an attribute that the cluster adds to results."""
-    return not tree_inputs(parse_sink_filter(text)[0]).isdisjoint((NAME_ATTRIBUTE, SEVERITY_ATTRIBUTE))
-
-
 def sink_hints(text: str, definitions: Sequence[Definition]) -> list[str]:
     """Return a warning for each alternative of a sink's filter that misses the results that it seems to ask for."""
     alternatives = normal_form(parse_sink_filter(text)[0], WIDEST_LIMITS)

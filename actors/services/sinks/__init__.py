@@ -7,7 +7,6 @@ sender      sends one HTTP request, and classifies the response
 messages    a notification's id, values and text
 files       reads secrets
 alarms      recognises the starts and ends of alarms, and looks up the active ones
-imitations  marks the readings that look like results
 muting      holds back muted alarms
 webhook, apprise, alertmanager, postgres, kafka
             the destinations; each is imported only if a sink needs its library

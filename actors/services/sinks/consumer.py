@@ -250,8 +250,6 @@ class Consumer:
         self.expects_gap = False
         """Whether a gap before the next write is no loss: after a restore, a new output.path or a new `since`."""
         self.may_probe = True
-        self.inspect: Callable[[list[Notification]], Awaitable[None]] | None = None
-        """Sees, and may change, the session's notifications before they are queued."""
         self.resumed_s = 0.0  # what was queued before this time can precede the expected gap
         self._last_written_s: dict[int, float] = {}
         """For each subscription, when the cluster accepted its notification that was written last."""
@@ -277,8 +275,6 @@ class Consumer:
                     if not (notifications := [one for one in notifications if one.position > highest]):
                         continue
                     highest = notifications[-1].position
-                    if self.inspect is not None:
-                        await self.inspect(notifications)
                     self.add(notifications)
                 for task in (acknowledging, *self._writers.values()):
                     task.cancel()

@@ -20,7 +20,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 
 from actors.broker.storage.secret_files import read_setting
 from actors.services.sinks.consumer import DeliveryError, Destination, UndeliverableError
-from actors.services.sinks.messages import IMITATION, message_id, render, values_of
+from actors.services.sinks.messages import message_id, render, values_of
 from cluster.client import Notification
 from cluster.config.sinks import KafkaSink
 from cluster.errors import ConfigError
@@ -110,8 +110,6 @@ class KafkaDestination(Destination):
             if count and size > self._write_bytes:
                 break
             headers: dict[str, Any] = {"id": message_id(self._sink, notification), "publisher": notification.publisher}
-            if IMITATION in notification.attributes:  # a payload has no mark
-                headers[IMITATION] = "true"
             try:
                 producer.produce(
                     settings.topic,

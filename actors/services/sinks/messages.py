@@ -24,8 +24,6 @@ TEXT_BYTES = 4000
 MISSING = "?"
 """The placeholder for a value that the notification does not have."""
 TEST_PUBLISHER = "kittiwake-sink-test"
-IMITATION = "kittiwake.imitation"
-"""The attribute that marks a reading that looks like a result (`imitations.py`)."""
 
 NOTICES = {
     "restarted": "the rule has restarted without its state",
@@ -105,7 +103,7 @@ def has_fixed_text(notification: Notification) -> bool:
     """Return whether the sink's templates do not apply to a notification."""
     if notification.what in NOTICES or is_bare_test(notification):
         return True
-    return IMITATION in notification.attributes or effect_of(notification).step == "change"
+    return effect_of(notification).step == "change"
 
 
 def _note_of(result: Notification) -> object:
@@ -171,9 +169,6 @@ def message_text(
     """Like `render`, for a text that people read: a notice has its own text, and an alarm's forced end says why."""
     if is_bare_test(notification):
         return f"This is a test of the Kittiwake sink {escape(sink)}."
-    if IMITATION in notification.attributes:  # JSON keeps the device's words in quotes and on one line
-        quoted = msgspec.json.encode({notification.publisher: notification.attributes}).decode()
-        return _truncated(escape(f"{sink}: not an alarm, but a reading that looks like one: {quoted}"))
     if not notification.number:
         return render(template, sink, notification, escape, zone, time_of, about)
     values = values_of(notification)

@@ -22,11 +22,10 @@ from actors.broker.clients.service_login import internal_client, local_client
 from actors.broker.storage.secret_files import read_setting
 from actors.services.sinks.alarms import AlarmSource
 from actors.services.sinks.consumer import MAX_DELIVER, RETRY_S, Consumer, Destination, Progress, Retry
-from actors.services.sinks.imitations import Imitations
 from actors.services.sinks.muting import POLL_S, MutingDestination
 from cluster.client import Client, Subscription
 from cluster.client.filters import has_shared_rule, split_rule
-from cluster.conditions.recipients import asks_for_results, expected_conditions, parse_sink_filter
+from cluster.conditions.recipients import expected_conditions, parse_sink_filter
 from cluster.conditions.subjects import subject_of
 from cluster.config import Config
 from cluster.config.sinks import DESTINATIONS, OUTPUT_VARIABLE, SESSION_PREFIX, SESSION_VARIABLE, Sink
@@ -231,9 +230,6 @@ class SinkRunner:
             self._consumer.retry, self._subscription = self.retry, None
             self._consumer.expects_gap, self._consumer.resumed_s = expects_gap, time.time() if is_resumed else 0
             self._consumer.may_probe = not self._settings.strict_order
-            if asks_for_results(self._settings.filter):
-                is_archive = self._settings.is_archive
-                self._consumer.inspect = Imitations(self._config.conditions, self._source.admin, is_archive).mark
             following = self._finish_filter_change(client, self._consumer, current, earlier)
             tasks = [asyncio.create_task(self._consumer.run()), asyncio.create_task(following)]
             tasks += [asyncio.ensure_future(job()) for job in jobs]
