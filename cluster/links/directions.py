@@ -57,6 +57,7 @@ class LinkOptions:
     back_topics: Sequence[str] = ()
     retained: Filter | None = None
     sends_all: bool = False
+    only_wanted: bool = False
     prefix: str = ""
     """Text to put before the topics, which ends with a slash, or ""."""
     removed_prefix: str = ""
@@ -75,6 +76,10 @@ class LinkOptions:
             "an MQTT broker cannot apply --filter; use --topic, or `readings` in --rules": from_mqtt and self.filter,
             "--retained is for links between clusters; with an MQTT broker, retained messages always stay retained": (
                 (from_mqtt or to_mqtt) and self.retained
+            ),
+            "--all and --wanted contradict each other": self.sends_all and self.only_wanted,
+            "--wanted is for links between clusters; an MQTT broker does not report its subscriptions": (
+                (from_mqtt or to_mqtt) and self.only_wanted
             ),
             "--back-topic is for an MQTT broker; between clusters, each one runs a link to the other": (
                 self.back_topics and not (from_mqtt or to_mqtt)
@@ -132,7 +137,7 @@ class Link:
     options: LinkOptions
 
     def to_cluster(self) -> Direction:
-        """Forward what the subscribers of another cluster want.
+        """Forward what another cluster stores, and what its subscribers want.
 
         A reading stays retained there only if it is always forwarded. Otherwise the destination would keep a stale
         value, because it misses the updates while nobody there subscribes.
@@ -146,7 +151,7 @@ class Link:
         elif retained is not None:
             always = [all_of([scope, retained.tree])]
         source = self._source(scope, always)
-        destination = _LinkDestination(self.cluster)
+        destination = _LinkDestination(self.cluster, counts_storage=not options.only_wanted)
 
         def select(reading: Reading) -> Reading | None:
             if not _may_cross(reading, options.topics, self.cluster):
@@ -243,8 +248,9 @@ class _LinkSource(SubscribingSource):
 
 
 class _LinkDestination(PublishingDestination):
-    def __init__(self, origin: str) -> None:
-        super().__init__(link_id(origin), announces=_text(comparison(ORIGIN_CLUSTER, "==", origin)))
+    def __init__(self, origin: str, *, counts_storage: bool) -> None:
+        announces = _text(comparison(ORIGIN_CLUSTER, "==", origin))
+        super().__init__(link_id(origin), counts_storage=counts_storage, announces=announces)
         self._origin = origin
 
     def _handle(self, frame: frames.ServerFrame, uptime_us: int) -> None:

@@ -27,7 +27,8 @@ def definition_warning(name: str, former: int | None, generation: int, place: st
     """Return what the user who has just defined a condition must know, or ""."""
     placed = (
         f"the readings that gateways summarise for {name} reach neither the map nor the stored readings; "
-        "a gateway still sends each reading that a subscriber, a sink or another condition wants"
+        "a gateway still sends each reading that a subscriber, a sink or another condition wants, "
+        "and with output.all every reading, unless it has `outbox.send: wanted`"
     )
     return "; ".join(filter(None, (restart_warning(name, former, generation), placed * (place == "gateways"))))
 

@@ -590,7 +590,9 @@ class Uplink:
             interest: NormalForm | None = EVERYTHING
         else:
             interest = self._interest.wanted
-            if not self.destination.knows_interest:
+            # During an outage the subscription stays as it is. But a new link has none, and until it first hears its
+            # destination it must keep everything, because the destination may store it.
+            if not self.destination.knows_interest and interest != EVERYTHING:
                 return
         if self._subscribed_for != (interest, self._privacy):
             self._subscribed_for = (interest, self._privacy)

@@ -48,8 +48,8 @@ class OutboxSettings(Settings, frozen=True):
     last heard, and then the oldest. `block` makes the local publishers wait.
     backlog: After an outage, `first` sends everything in order. `beside` sends new readings at once, and the backlog
     between them.
-    send: `wanted` sends the readings that a subscriber upstream wants. `all` sends every reading, for example because
-    upstream stores them.
+    send: `stored` sends the readings that upstream is configured to store, and those that its subscribers want.
+    `wanted` sends only the latter, which saves traffic. `all` sends every reading without asking.
     retained: `always` sends retained readings even if nobody wants them yet, because a subscriber may come later.
     `wanted` treats them like other readings.
     grace: After an outage, how long the backlog waits for the subscribers that wanted it before, because they may
@@ -62,7 +62,7 @@ class OutboxSettings(Settings, frozen=True):
     age: float | str = "30d"
     full: Literal["drop_oldest", "block"] = "drop_oldest"
     backlog: Literal["first", "beside"] = "first"
-    send: Literal["wanted", "all"] = "wanted"
+    send: Literal["stored", "wanted", "all"] = "stored"
     retained: Literal["always", "wanted"] = "always"
     grace: float | str = "30s"
     window: Annotated[int, Meta(ge=1, le=8192)] = 8192

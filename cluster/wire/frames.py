@@ -527,6 +527,8 @@ class Advertise(Frame, frozen=True, array_like=True, tag=22, gc=False):
     """A description of the source for discovery, which does not affect interest."""
     summarises: bool = False
     """Whether the source is a gateway that can summarise readings for `InterestChanged.reports`."""
+    counts_storage: bool = False
+    """Whether the readings that the cluster is configured to store count as wanted too."""
 
 
 class Unadvertise(Frame, frozen=True, array_like=True, tag=23, gc=False):

@@ -65,7 +65,11 @@ async def running_gateway(
     prefix = topic_prefix(prefix)
     dialer, client_id = Dialer.to(upstream), upstream_id(name, upstream)
     sender = PublishingDestination(
-        client_id, compress=outbox.compress, asks_interest=outbox.send == "wanted", edge=name
+        client_id,
+        compress=outbox.compress,
+        asks_interest=outbox.send != "all",
+        counts_storage=outbox.send == "stored",
+        edge=name,
     )
     receiver = PublishingDestination(home_prefix + HOME_IDS[1], compress=False, asks_interest=False)
     try:

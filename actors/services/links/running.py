@@ -110,7 +110,7 @@ async def running_link(settings: LinkSettings, report: Callable[[str], None]) ->
         ) -> RunningUplink:
             uplink = running_uplink(
                 directory / file,
-                replace(settings.outbox, send="all" if direction.sends_all else "wanted"),
+                replace(settings.outbox, send="all") if direction.sends_all else settings.outbox,
                 direction.route,
                 source=direction.source,
                 source_dialer=ends[0].dialer,

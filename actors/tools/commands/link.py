@@ -95,6 +95,12 @@ def link() -> None:
     help="Between clusters: forward the retained readings that match even if nobody wants them, and retain them there.",
 )
 @click.option("--all", "sends_all", is_flag=True, help="Between clusters: forward readings even if nobody wants them.")
+@click.option(
+    "--wanted",
+    "only_wanted",
+    is_flag=True,
+    help="Between clusters: forward only what subscribers want, even if the destination stores every reading.",
+)
 @click.option("--prefix", default="", metavar="TEXT", help="Topic levels to put before each topic, such as madrid/.")
 @click.option("--remove-prefix", default="", metavar="TEXT", help="Topic levels to remove, before --prefix is added.")
 @click.option("--client-id", default="", help="For mqtt://: the client id. For --back-topic, -back is appended to it.")
@@ -148,6 +154,7 @@ def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None,
         raise click.UsageError(f"--outbox-{error}") from error
     options = LinkOptions(
         **{key: given[key] for key in ("filter", "topics", "back_topics", "retained", "sends_all", "client_id")},
+        only_wanted=given["only_wanted"],
         prefix=given["prefix"] and given["prefix"].removesuffix("/") + "/",
         removed_prefix=given["remove_prefix"] and given["remove_prefix"].removesuffix("/") + "/",
         mqtt_version=MQTT_VERSIONS[given["mqtt_version"]],

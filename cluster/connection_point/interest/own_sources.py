@@ -5,6 +5,9 @@ is sent as soon as allowed, under a new *round* number that the source confirms.
 NARROW_MS and a *sync* with all connection points (`peers.py`). Only a source with an `AnnouncedSource.basis` is sent
 filters; any other is wanted entirely or not at all. A *card* describes a source (`cluster/interest/cards.py`).
 A gateway is also sent its *placed reports*: the conditions for which it sends aggregates instead of readings.
+
+An uplink or link has already acknowledged its readings, so by default it asks that those which the cluster stores count
+as wanted too. A sensor does not: it announces itself in order to sleep, which it never could with `output.all`.
 """
 
 import heapq
@@ -96,6 +99,7 @@ class OwnSource:
 class OwnSources:
     def __init__(self, config: Config, clock: Clock, out: Output, peers: Peers) -> None:
         self._limits = config.client_limits
+        self._stores_all = config.output.all  # the pipeline, the history and `since` all read the output
         self._clock = clock
         self._out = out
         self._peers = peers
@@ -315,7 +319,8 @@ class OwnSources:
                 self._send(source, WANTS_ALL, is_known=False, is_wider=True)
             return
         merge = partial(union, source.announced.basis)
-        wanted = reduce(merge, answers, WANTS_NOTHING)
+        is_stored = self._stores_all and source.frame.counts_storage
+        wanted = WANTS_ALL if is_stored else reduce(merge, answers, WANTS_NOTHING)
         is_wider = not includes(source.sent, wanted)
         if source.narrower is not None:
             source.narrower = merge(source.narrower, wanted)

@@ -10,8 +10,8 @@ from cluster.wire.origin import link_id
 from tests.sim.links import world
 
 
-def _announces_anything(origin):
-    return PublishingDestination(link_id(origin))
+def _announces_anything(origin, *, counts_storage):
+    return PublishingDestination(link_id(origin), counts_storage=counts_storage)
 
 
 MUTANTS = {
