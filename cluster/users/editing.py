@@ -25,6 +25,8 @@ roles:
   operator: {publish: all, receive: all, define: all, past: all}
   publisher: {publish: all, receive: none}
   subscriber: {publish: none, receive: all}"""
+_SENSOR_TOPICS: Final = 'topic matches "air/{user}/#" or missing topic'
+_TRUCK_TOPICS: Final = 'topic matches "trucks/{user}/#" or missing topic'
 NEW_FILE: Final = f"""\
 # Who may use this broker, and for what. `kittiwake user` adds and changes users; roles are written here.
 # A change holds as soon as the file is saved.
@@ -37,9 +39,9 @@ NEW_FILE: Final = f"""\
     interest: filter
   link: {{publish: all, receive: none, carry: true, interest: filter}}
   # A permission can be a filter, in which {{user}} is the user's name:
-  # sensor: {{set: {{station: "{{user}}"}}, publish: kind == "air", receive: none}}
+  # sensor: {{set: {{station: "{{user}}"}}, publish: 'kind == "air" and ({_SENSOR_TOPICS})'}}
   # {{user.customer}} is an attribute of the user, from `kittiwake user set` or `kittiwake user import`:
-  # truck: {{set: {{truck: "{{user}}", customer: "{{user.customer}}"}}, publish: all}}
+  # truck: {{set: {{truck: "{{user}}", customer: "{{user.customer}}"}}, publish: '{_TRUCK_TOPICS}'}}
   # customer: {{receive: 'customer == "{{user.customer}}"', past: 31d}}
   # district-3: {{publish: none, receive: district == 3 and public == true}}
 users:

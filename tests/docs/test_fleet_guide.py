@@ -38,9 +38,9 @@ def test_each_customer_gets_the_readings_and_alarms_of_its_own_trucks(tmp_path):
         ):
             alarms = [await one.subscribe('condition == "out_of_range"') for one in (ana, gus)]
             await boss.subscribe("trucks/#")
-            await second.publish({"temp": 9.5, "topic": "trucks/2"})
+            await second.publish({"temp": 9.5, "topic": "trucks/truck-2"})
             assert (await anext(alarms[1])).attributes["truck"] == "truck-2"
-            await first.publish("trucks/1", '{"temp": 9.5, "customer": "globex"}', qos=1)
+            await first.publish("trucks/truck-1", '{"temp": 9.5, "customer": "globex"}', qos=1)
             assert (await anext(alarms[0])).attributes["truck"] == "truck-1"
             shapes = {}
             while len(shapes) < 2:

@@ -140,7 +140,7 @@ async def test_a_customer_gets_the_alarms_from_the_gateways_of_its_own_vans(tmp_
             tmp_path / "cluster",
             users=str(tmp_path / "users.yaml"),
             conditions=config.conditions,
-            mqtt={"payloads": payloads},
+            mqtt={"payloads": [payloads[0] | {"topic": "V2/gps"}]},
         ) as cluster,
         edge_broker(tmp_path / "van", mqtt=in_vehicle) as van,
         gateway(tmp_path, van, cluster.url, user="house-7", password_file=str(tmp_path / "secret")) as uplink,
@@ -150,7 +150,7 @@ async def test_a_customer_gets_the_alarms_from_the_gateways_of_its_own_vans(tmp_
     ):
         alarms = await ana.subscribe("condition == 'depots'")
         await uplink.up.subscribed()
-        for client, topic in (other, "vans/V2"), (tracker, "gps"):
+        for client, topic in (other, "V2/gps"), (tracker, "gps"):
             for one in times:
                 await client.publish(topic, json.dumps({"latlng": "60.17,24.94", "ts": one}), qos=1)
         assert (await anext(alarms)).per == ("acme", "house-7", "North depot")
