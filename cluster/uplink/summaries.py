@@ -143,7 +143,9 @@ class Summaries:
     def _why_not_summarised(self, reading: Reading, contributions: list[Contribution | None]) -> str:
         usable, destination = [one for one in contributions if one is not None and one.fits], self._destination
         if normal_matches(destination.plain_interest or (), reading.attributes):
-            return "upstream stores the readings themselves, or a subscriber, a sink or another condition wants them"
+            return (
+                "upstream stores every reading, or a subscriber, a sink or another condition there wants the readings"
+            )
         if normal_matches(destination.placed.unsummarised, reading.attributes):
             return destination.placed.problem
         if reading.key or reading.valid_for_ms:

@@ -161,4 +161,4 @@ async def test_a_placed_report_replaces_stored_readings_only_on_request(tmp_path
             await until(lambda: uplink.status().summarised == 1)
         else:
             assert await stored_at(city, 1) == [1]
-            assert "upstream stores the readings" in uplink.status().summary_note
+            assert "upstream stores every reading" in uplink.status().summary_note

@@ -44,7 +44,8 @@ class Gateway(UplinkProcess):
         self.on_write = self._count
 
     def _parts(self):
-        destination = PublishingDestination(self.name, edge="" if self.is_old else self.name)
+        # As with `send: wanted`. Otherwise a city with `output.all` would get no summaries.
+        destination = PublishingDestination(self.name, counts_storage=False, edge="" if self.is_old else self.name)
         return self.settings, Route(stamp=gateway_stamp), ListSource(), destination, self.privacy
 
     def _count(self, _, data):
