@@ -6,7 +6,7 @@ mqtt:
     - preset: the-things-stack
     - preset: chirpstack
     - preset: zigbee2mqtt
-    - {preset: tasmota, timezone: Etc/GMT-1}  # Tasmota sends local time without a zone, by default UTC+1 all year
+    - preset: tasmota
     - preset: owntracks
     - preset: sensor.community
     - {preset: fiware, split: true}  # one publication for each reading of a message

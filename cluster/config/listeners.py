@@ -135,7 +135,8 @@ class MqttPayload(Settings, frozen=True):
     applies. `lat` and `lon` are taken together, and may name one field that holds both.
     numbers: The attributes whose text is converted to a number. true converts all text that is clearly a number.
     lists: false skips the values in lists.
-    timezone: The IANA time zone of a `time` that has no zone.
+    timezone: The IANA time zone of a `time` that has no zone. null means UTC, except for the preset `tasmota`, whose
+    readings then get the time of their arrival.
     split: true publishes each reading of a message separately: of a SenML pack, several lines, a list or Sparkplug
     history. With false, filters and rules see only the newest.
     units_per_degree: The number that means one degree in the values that `attributes` copies to `lat` and `lon`, such
@@ -150,7 +151,7 @@ class MqttPayload(Settings, frozen=True):
     attributes: dict[str, str | list[str]] = {}
     numbers: bool | list[str] = False
     lists: bool = True
-    timezone: str = "UTC"
+    timezone: str | None = None
     split: bool = False
     units_per_degree: Annotated[int, Meta(ge=1, le=10**12)] = 1
 

@@ -20,6 +20,10 @@ EARLIEST: Final = 315_532_800.0
 
 If a file also has later times, an earlier one is assumed to come from a clock that was never set.
 """
+GPS_START_S: Final = 315_964_800
+"""6 January 1980, from which a GPS receiver counts until it knows the date."""
+UNSET_GPS_S: Final = (GPS_START_S - 43_200, GPS_START_S + 2 * 86_400)
+"""The first day of such a receiver, in any zone. Neither end is included."""
 
 Order = str
 ORDERS: Final = ("day-first", "month-first", "year-first")
@@ -44,8 +48,24 @@ _OFFSET = re.compile(r" ?(?:UTC|GMT)?([+-]\d\d:?\d\d)(?: [A-Z]{3,5}|\[[\w/+-]{1,
 _UTC = re.compile(r" ?(?:UTC|GMT|Z(?:\[UTC\])?)$")
 
 
-def seconds_at(value: Timestamp, order: Order | None = None, zone: tzinfo = UTC) -> float | None:
-    """Convert a timestamp to Unix time in seconds, or None if it is invalid. `zone` applies to text without a zone."""
+def is_unset_gps(time_s: float) -> bool:
+    """Return whether a time is that of a GPS receiver that does not know the date.
+
+    Weather archives cover these days too, but on whole minutes. Of those, only GPS_START_S itself counts as unset.
+    """
+    return UNSET_GPS_S[0] < time_s < UNSET_GPS_S[1] and (time_s == GPS_START_S or time_s % 60 != 0)
+
+
+def is_unset(time_s: float) -> bool:
+    """Return whether the time of a live device shows that its clock was never set."""
+    return time_s < EARLIEST or is_unset_gps(time_s)
+
+
+def seconds_at(value: Timestamp, order: Order | None = None, zone: tzinfo | None = UTC) -> float | None:
+    """Convert a timestamp to Unix time in seconds, or None if it is invalid.
+
+    `zone` applies to text without a zone. If it is None, such text is invalid.
+    """
     if isinstance(value, str):
         return _written(value.strip(), order, zone)
     if value is None or isinstance(value, bool):
@@ -56,14 +76,14 @@ def seconds_at(value: Timestamp, order: Order | None = None, zone: tzinfo = UTC)
     return value / 1e9
 
 
-def unambiguous_seconds_at(value: Timestamp) -> float | None:
+def unambiguous_seconds_at(value: Timestamp, zone: tzinfo | None = UTC) -> float | None:
     """Convert a timestamp to Unix seconds, or return None if it is invalid or ambiguous.
 
     In a date such as 02/03/2026, a single reading does not show whether the day or the month comes first.
     """
     if isinstance(value, str) and (match := DATE.fullmatch(value.strip())) and len(match[1]) < 4:
         return None
-    return seconds_at(value)
+    return seconds_at(value, zone=zone)
 
 
 def form_of(value: Timestamp) -> str:
@@ -73,7 +93,7 @@ def form_of(value: Timestamp) -> str:
     return next((name for below, _, name in UNITS if abs(value or 0) < below), "nanoseconds")
 
 
-def _written(text: str, order: Order | None, zone: tzinfo) -> float | None:
+def _written(text: str, order: Order | None, zone: tzinfo | None) -> float | None:
     if _INTERVAL.fullmatch(text):
         return None
     match = DATE.fullmatch(text)
@@ -96,7 +116,8 @@ def _written(text: str, order: Order | None, zone: tzinfo) -> float | None:
         moment = _year_first(text)
     except ValueError, OverflowError:
         return None
-    return (moment if moment.tzinfo else moment.replace(tzinfo=zone)).timestamp()
+    zone = moment.tzinfo or zone
+    return None if zone is None else moment.replace(tzinfo=zone).timestamp()
 
 
 def _year(digits: str) -> int:

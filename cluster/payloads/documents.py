@@ -114,7 +114,6 @@ def configured_position(
     """Yield the coordinates of the first usable pair as (name, path, value), and report an unusable one.
 
     A registered location is only for a device that sends no position, or a tracker would jump there without a fix.
-    Without a usable pair, a lone coordinate is yielded if the message has no other.
     """
     if meaning.mapping is None or (sources := meaning.mapping.position) is None:
         return
@@ -145,8 +144,6 @@ def configured_position(
         if pair and name in sources.names:
             yield name, pair.paths[at], pair.values[at]
             yield name, f"{pair.paths[at]}.coordinates.{1 - at}", pair.values[at]  # the trace needs a point's element
-        elif first and first.is_half and first.values[at] is not ABSENT and COORDINATES[1 - at] not in found:
-            yield name, first.paths[at], first.values[at]  # alone, it cannot form a wrong position
         elif first and name in sources.names and name in found:
             is_envelopes = meaning.root and all(type(one) is dict and name not in one for one in (content, document))
             # A payload's own 0, 0 and null stay, because plain filters may test them. Rules skip them.

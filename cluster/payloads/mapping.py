@@ -6,10 +6,11 @@ This implements a payload rule's `attributes`, `numbers` and `timezone`. `positi
 import re
 import zoneinfo
 from collections.abc import Iterator, Mapping, Sequence
+from datetime import UTC, tzinfo
 from typing import Any, Final
 
 from cluster.errors import ConfigError
-from cluster.helpers.timestamps import EARLIEST, seconds_at, unambiguous_seconds_at
+from cluster.helpers.timestamps import is_unset, unambiguous_seconds_at
 from cluster.payloads.decoded import Value
 from cluster.payloads.degrees import degrees_of
 from cluster.payloads.flattening import NAME_BYTES
@@ -33,7 +34,7 @@ class ValueMapping:
         self,
         sources: Mapping[str, Sequence[str]],
         numbers: bool | Sequence[str],
-        timezone: str,
+        timezone: str | None,
         position: PositionSources | None = None,
     ) -> None:
         """Raise ConfigError for an invalid name or time zone.
@@ -41,7 +42,7 @@ class ValueMapping:
         Args:
             sources: For each attribute, the paths from which it may be copied, in order of preference.
             numbers: The attributes whose text is converted to a number, or True for all that clearly are numbers.
-            timezone: The IANA time zone of a `time` that has no zone.
+            timezone: The IANA time zone of a `time` that has no zone. With None, such a time is invalid.
         """
         for name, paths in sources.items():
             if name == "topic" or not name or name[0] == "\0" or len(name.encode()) > NAME_BYTES:
@@ -49,7 +50,7 @@ class ValueMapping:
             if not all(paths):
                 raise ConfigError(f"attributes.{name} has an empty path")
         try:
-            self._zone = None if timezone == "UTC" else zoneinfo.ZoneInfo(timezone)
+            self._zone = None if timezone is None else zoneinfo.ZoneInfo(timezone)
         except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
             raise ConfigError(f"timezone {timezone!r} is not a time zone such as Europe/Madrid") from None
         self.sources = sources
@@ -103,13 +104,11 @@ def values_at(path: str, levels: Mapping[str, str], document: Any, found: dict[s
     return [levels.get(path), None if own is None else value_at(own, path), value_at(document, path), found.get(path)]
 
 
-def _seconds(value: Any, zone: zoneinfo.ZoneInfo | None = None) -> float | None:
+def _seconds(value: Any, zone: tzinfo | None = UTC) -> float | None:
     if type(value) not in (str, int, float) or (type(value) is int and abs(value) >= 2**64):
         return None
-    time_s = unambiguous_seconds_at(value)
-    if time_s is not None and zone is not None:
-        time_s = seconds_at(value, zone=zone)
-    return time_s if time_s is not None and time_s >= EARLIEST else None  # earlier: the clock was never set
+    time_s = unambiguous_seconds_at(value, zone)
+    return None if time_s is None or is_unset(time_s) else time_s
 
 
 def value_at(node: Any, path: str) -> Any:

@@ -16,6 +16,8 @@ class Preset(NamedTuple):
     value: str = "value"
     numbers: bool = False
     format: str = "auto"
+    timezone: str | None = "UTC"
+    """The zone of a time that has none. None is for devices that send their local time, whose zone is unknown."""
     unless: str = ""
     """A regular expression. The pattern does not apply to a topic in which the expression is found."""
     registered: tuple[str, ...] = ()
@@ -96,6 +98,7 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
                 "pm10": [*(f"{sensor}.PM10" for sensor in _TASMOTA_PARTICULATES), "SPS30.PM10"],
                 "pm25": [*(f"{sensor}.PM2.5" for sensor in _TASMOTA_PARTICULATES), "SPS30.PM2_5"],
             },
+            timezone=None,
         ),
     ),
     "shelly": (

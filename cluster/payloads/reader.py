@@ -563,9 +563,13 @@ class PayloadReader:
         meaning = message.meaning
         found, levels = collector.found, meaning.attributes | {"topic": message.topic}
         added: dict[str, Value] = {}
-        for name, level in meaning.attributes.items() if meaning.keeps_paths else ():  # a preset has chosen the names
+        # The topic's level wins, so that a device cannot pose as another. A preset, and not the user, has chosen the
+        # level's name, so the payload's own value stays under another name.
+        for name, level in meaning.attributes.items() if meaning.keeps_paths else ():
             if name in found and str(found[name]) != level:
-                self.losses.record_replaced(message.topic, name)
+                added[f"reading.{name}"] = found[name]
+                if collector.trace is not None:
+                    collector.trace.copied_all([(f"reading.{name}", name)])
         if (mapping := meaning.mapping) is not None:
             copies: list[tuple[str, str, Value]] = []
             for name in mapping.sources:

@@ -15,7 +15,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from cluster.helpers.timestamps import EARLIEST, seconds_at
+from cluster.helpers.timestamps import EARLIEST, is_unset_gps, seconds_at
 from cluster.wire.origin import ORIGIN_CLUSTER
 
 TIME: Final = "time"
@@ -64,9 +64,11 @@ def first_accepted_s(attributes: Mapping[str, Any], accepted_s: float) -> float 
     return min(accepted_s, *usable) if usable else None
 
 
-def _is_unset_1900(timestamp: object, device_s: float) -> bool:
-    is_day = isinstance(timestamp, str) and re.fullmatch(PLAIN_DAY, timestamp)
-    return UNSET_1900_S[0] < device_s < UNSET_1900_S[1] and not is_day
+def _is_clock_start(timestamp: object, device_s: float) -> bool:
+    """Return whether a time is in the first day of an unset clock that counts from 1900 or from the start of GPS."""
+    if UNSET_1900_S[0] < device_s < UNSET_1900_S[1] or is_unset_gps(device_s):
+        return not (isinstance(timestamp, str) and re.fullmatch(PLAIN_DAY, timestamp))
+    return False
 
 
 def reading_time_s(
@@ -83,9 +85,10 @@ def reading_time_s(
         _TEXT_TIME.fullmatch(timestamp) if isinstance(timestamp, str) else abs(timestamp) >= COUNTER_MAX
     ):
         device_s = seconds_at(timestamp)
-        if device_s is not None and (
-            COUNTER_MAX <= device_s <= accepted_s + ahead_s
-            or (ARCHIVE_S[0] <= device_s <= ARCHIVE_S[1] and not _is_unset_1900(timestamp, device_s))
+        if (
+            device_s is not None
+            and (COUNTER_MAX <= device_s <= accepted_s + ahead_s or ARCHIVE_S[0] <= device_s <= ARCHIVE_S[1])
+            and not _is_clock_start(timestamp, device_s)
         ):
             return device_s
     sent_s = first_accepted_s(attributes, accepted_s) or accepted_s

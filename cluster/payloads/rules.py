@@ -38,7 +38,7 @@ class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     attributes: dict[str, str | list[str]] = {}
     numbers: bool | list[str] = False
     lists: bool = True
-    timezone: str = "UTC"
+    timezone: str | None = None
     split: bool = False
     units_per_degree: int = 1
 
@@ -96,11 +96,12 @@ class CompiledRule:
             others = {name: paths for name, paths in rule.attributes.items() if name not in taken}
             rule = msgspec.structs.replace(rule, attributes=others)
         sources = {name: [paths] if isinstance(paths, str) else paths for name, paths in rule.attributes.items()}
-        if rule.timezone != "UTC":
+        timezone = preset.timezone if rule.timezone is None else rule.timezone
+        if rule.timezone not in (None, "UTC"):
             sources.setdefault("time", ["time"])
         has_position = any(name in sources for name in COORDINATES)
         position = PositionSources(sources, rule.units_per_degree, preset.registered) if has_position else None
-        mapping = ValueMapping(sources, rule.numbers, rule.timezone, position) if sources or rule.numbers else None
+        mapping = ValueMapping(sources, rule.numbers, timezone, position) if sources or rule.numbers else None
         self._sides = [(kind, re.compile(old), new) for kind, old, new in SIDE_TOPICS.get(rule.preset or "", ())]
         root = tuple(rule.root.split(".")) if rule.root else ()
         is_plain = not (root or mapping or has_devices) and rule.format in (AUTO, "json")

@@ -94,10 +94,6 @@ class DecodingLosses:
         )
         self._record_incomplete("unsplit", topic, client_id, problem)
 
-    def record_replaced(self, topic: str, name: str) -> None:
-        """Log that a level of the topic has replaced a payload's different value."""
-        self._log("replaced", topic, f"has its own {name!r}, which filters do not see, because the topic's level wins")
-
     def _record_incomplete(self, kind: str, topic: str, client_id: str, problem: str) -> None:
         key, self.latest = (topic[:SAMPLE_CHARACTERS], kind), problem
         self._incomplete[key] = client_id, problem, self._incomplete.pop(key, ("", "", 0))[2] + 1

@@ -24,7 +24,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from heapq import heapify, heappop, heappush
 from typing import Any
 
-from cluster.helpers.timestamps import unambiguous_seconds_at
+from cluster.helpers.timestamps import is_unset, unambiguous_seconds_at
 from cluster.rules.clocks import ASSUMED, EARLIEST_US, INHERITED, JITTER_US, OWN, KeyClock
 from cluster.rules.durations import SECOND
 from cluster.rules.keys import Key
@@ -199,7 +199,8 @@ class EventTime:
             self._rule.expect(row)
             clock.time_us = at_us
         elif self._watches_gaps and clock.origin == OWN and (leap_us := at_us - clock.expected_us(now_us)) > JITTER_US:
-            was_set = clock.newest_us < EARLIEST_US <= at_us or (clock.is_live and abs(at_us - wall_us) <= SKEW_US)
+            has_got_date = is_unset(clock.newest_us / SECOND) and not is_unset(at_us / SECOND)
+            was_set = has_got_date or (clock.is_live and abs(at_us - wall_us) <= SKEW_US)
             # The device's clock was set forward. The skipped time has not passed, so the timers move with it.
             if leap_us > self._late_us + JITTER_US and was_set:
                 results = self._process_until(key, clock, clock.newest_us)

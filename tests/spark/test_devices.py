@@ -11,6 +11,7 @@ from cluster.spark import devices
 from cluster.spark.jobs.readings import readings
 from tests.spark.support import ACCEPTED_S, Lake, plain, write
 from tests.support.inputs.device_messages import KEYS, examples, published
+from tests.support.inputs.publications import ARCHIVED_1980_TIMES, UNSET_GPS_TIMES
 from tests.support.output.pipeline_oracle import rows_of
 
 
@@ -29,9 +30,10 @@ def test_kinds_and_names(spark, tmp_path):
 @pytest.mark.slow
 def test_unset_clocks_and_a_quantity_that_names_nothing(spark, tmp_path):
     unset = "1970-01-01T00:00:03", "1970-01-01T00:00:03+01:00", "1971/2/1 9:00", "0001-01-01T00:00:00Z"
-    unset += "1900-01-01T00:00:03Z", "1899-12-30 00:00:00"
+    unset += "1900-01-01T00:00:03Z", "1899-12-30 00:00:00", *UNSET_GPS_TIMES
     times = dict.fromkeys(unset, ACCEPTED_S) | {"1960-01-01T00:00:00Z": -315_619_200, "1975-01-01": 157_766_400}
     times |= {"1890-01-01": -2_524_521_600, "1900-01-01": -2_208_988_800, "1900-01-03 07:00": -2_208_790_800}
+    times |= ARCHIVED_1980_TIMES
     given = [{"time": one, "a": 1} for one in times]
     given += [{"quantity": "b", "a": 1} | more for more in ({}, {"b": 2}, {"b": "unavailable"})]
     expected = [*(("a", one) for one in times.values()), ("a", ACCEPTED_S), ("b", ACCEPTED_S)]

@@ -12,7 +12,7 @@ import msgspec
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
-from cluster.helpers.timestamps import EARLIEST
+from cluster.helpers.timestamps import EARLIEST, GPS_START_S, UNSET_GPS_S
 from cluster.payloads.reading_time import (
     ARCHIVE_S,
     COUNTER_MAX,
@@ -38,7 +38,7 @@ YEAR_9999_US = 253_402_300_799_000_000
 TIMES = "times"
 """The name of the Spark streaming metric that counts publications with unusable timestamps."""
 MAPS = ("numbers", "integers", "strings")
-_RFC_3339 = r"\A(19[89]|2\d\d)\d-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-](0\d|1[0-7]):[0-5]\d)?\z"
+_RFC_3339 = r"\A(199|2\d\d)\d-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-](0\d|1[0-7]):[0-5]\d)?\z"
 REWRITES = (
     (r"^(\d{4})[-/.]?(\d\d?)[-/.]?(\d\d?)(?:\D(\d\d?):?(\d\d)?:?(\d\d)?[.,]?(\d*))?", "$1-$2-$3T:$4:$5:$6.0$7"),
     (r":(?=[:.])", ":00"),
@@ -91,15 +91,24 @@ def own_time(columns: ReadingColumns) -> Column:
     micros = F.coalesce(_micros(integer), _micros(F.coalesce(real, unix_number)), F.when(unix_number.isNull(), parsed))
     usual = usual_time(number(F.lit(columns.time)), F.col("strings")[columns.time])
     is_day = F.coalesce(time_text.rlike(rf"\A{PLAIN_DAY}\z"), F.lit(False))
-    is_unset = micros.between(UNSET_1900_S[0] * 10**6 + 1, UNSET_1900_S[1] * 10**6 - 1) & ~is_day
-    is_archived = micros.between(*(one * 10**6 for one in ARCHIVE_S)) & ~is_unset
-    is_valid = micros.between(COUNTER_MAX * 10**6, YEAR_9999_US) | is_archived
-    return F.coalesce(usual, F.timestamp_micros(F.when(is_valid, micros)))
+    is_in_range = micros.between(COUNTER_MAX * 10**6, YEAR_9999_US) | micros.between(*(s * 10**6 for s in ARCHIVE_S))
+    return F.coalesce(usual, F.timestamp_micros(F.when(is_in_range & (is_day | ~_is_clock_start(micros)), micros)))
+
+
+def _is_clock_start(micros: Column) -> Column:
+    """Return whether a time is in the first day of an unset clock that counts from 1900 or from the start of GPS."""
+
+    def is_inside(span_s: tuple[int, int]) -> Column:
+        return micros.between(span_s[0] * 10**6 + 1, span_s[1] * 10**6 - 1)
+
+    is_unset_gps = is_inside(UNSET_GPS_S) & ((micros == GPS_START_S * 10**6) | (micros % (60 * 10**6) != 0))
+    return is_inside(UNSET_1900_S) | is_unset_gps
 
 
 def usual_time(unix: Column, time_text: Column) -> Column:
     """Return `own_time` for Unix seconds or milliseconds and for RFC 3339, several times faster, and else null."""
-    scale = F.when(unix.between(COUNTER_MAX, 4e9), 1e6).when(unix.between(1e11, 4e12), 1e3)  # doubles stay exact
+    first_s = UNSET_GPS_S[1]  # only `own_time` recognises the unset clocks before it
+    scale = F.when(unix.between(first_s, 4e9), 1e6).when(unix.between(first_s * 1e3, 4e12), 1e3)  # doubles stay exact
     parsed = F.when(time_text.rlike(_RFC_3339), F.try_to_timestamp(time_text))
     return F.coalesce(F.timestamp_micros(F.floor(unix * scale + 0.5)), parsed)
 

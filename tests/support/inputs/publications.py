@@ -30,3 +30,18 @@ CASES = [
     *(({"edge.time": wrong}, 0) for wrong in (NOW + 5, 12.0, "1699999000", True, math.nan, math.inf)),
 ]
 """Attributes, and how many seconds before its arrival the reading was taken."""
+
+GPS_START = 315_964_800
+UNSET_GPS_TIMES = [
+    *("1980-01-06T00:00:00Z", "1980-01-06 00:03:17", "1980-01-05T23:59:42Z", "1980-01-06T08:00:05+08:00"),
+    *(GPS_START, GPS_START + 12, (GPS_START + 12) * 1000),
+]
+ARCHIVED_1980_TIMES = {
+    "1980-01-06": GPS_START,
+    "1980-01-06T01:00Z": GPS_START + 3600,
+    "1980-01-06T00:10:00Z": GPS_START + 600,
+    "1980-01-01T00:00:07Z": GPS_START - 5 * 86_400 + 7,
+    "1980-01-09T00:00:07Z": GPS_START + 3 * 86_400 + 7,
+    GPS_START - 3600: GPS_START - 3600,
+}
+"""Times near the start of GPS time that archives have, with their Unix time."""

@@ -67,7 +67,7 @@ async def test_filters_select_readings_in_every_format_and_payloads_arrive_uncha
 async def test_a_preset_and_a_device_file_serve_a_rule_with_a_place(tmp_path):
     (tmp_path / "s.csv").write_text("station,lat,lon\nshed,40.42,-3.7\nfar,10,10\n")
     async with (
-        cluster(payloads=[{"preset": "tasmota"}], devices=str(tmp_path / "s.csv")) as (local, port),
+        cluster(payloads=[{"preset": "tasmota", "timezone": "UTC"}], devices=str(tmp_path / "s.csv")) as (local, port),
         local.connect("watcher") as watcher,
     ):
         rule = "near(lat, lon, 40.42, -3.7, 500) then when pm25 > 25 lasting 5m per station at time"

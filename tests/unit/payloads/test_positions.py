@@ -105,14 +105,15 @@ def test_an_unusable_position_is_reported(payload, rule, cause, split):
 @pytest.mark.parametrize(
     ("payload", "rule", "expected"),
     [
-        ({"y": 60.17}, paths("y", "x"), (60.17, None)),
-        ({"x": "24.94"}, paths("y", "x"), (None, 24.94)),
+        ({"y": 60.17}, paths("y", "x"), NOWHERE),
+        ({"x": "24.94"}, paths("y", "x"), NOWHERE),
         ({"y": 60.17, "lon": 3}, paths("y", "x"), (None, 3)),
-        ({"gps_lat": 60.17, "cell_lon": 3}, paths(["gps_lat", "cell_lat"], ["gps_lon", "cell_lon"]), (60.17, None)),
-        (uplink({"Latitude": 60.17, "Longitud": 24.94}), TTS, (60.17, None)),
+        ({"gps_lat": 60.17, "cell_lon": 3}, paths(["gps_lat", "cell_lat"], ["gps_lon", "cell_lon"]), NOWHERE),
+        (uplink({"Latitude": 60.17, "Longitud": 24.94}), TTS, NOWHERE),
+        ({"object": {"longitude": 24.94}, "deviceInfo": {"tags": REGISTERED}}, CHIRPSTACK, NOWHERE),
     ],
 )
-def test_a_lone_coordinate_is_copied_and_reported_but_never_joined_with_another(payload, rule, expected, split):
+def test_a_lone_coordinate_is_reported_and_not_copied(payload, rule, expected, split):
     position, (problem,) = placed(payload, rule | {"split": split})
     assert (position, "lacks the" in problem) == (expected, True)
 

@@ -56,7 +56,7 @@ MESSAGES = [
         Reading("00aa", "rssi", -90, T, *UNPLACED),
     ),
     ("zigbee2mqtt/floor/hall", {"co2": 600, "last_seen": T * 1000}, Reading("floor/hall", "co2", 600, T, *UNPLACED)),
-    ("tele/shed/SENSOR", {"Time": ISO, "SDS0X1": {"PM2.5": 7.5}}, Reading("shed", "pm25", 7.5, T - 3600, *UNPLACED)),
+    ("tele/shed/SENSOR", {"Time": ISO, "SDS0X1": {"PM2.5": 7.5}}, Reading("shed", "pm25", 7.5, T + 5, *UNPLACED)),
     ("tele/shed/SENSOR", {"Time": "1970-01-01T00:00:09", "t": 1}, Reading("shed", "t", 1, T + 5, *UNPLACED)),
     (
         "plug-a1/events/rpc",
@@ -230,9 +230,32 @@ def test_fiware_reads_ultralight_without_a_number(reader):
     assert reader.attributes("/ul/key/door/attrs", b"state|open")["state"] == "open"
 
 
-@pytest.mark.parametrize(("host", "count"), [(b"a", 0), (rb"a\,b", 1)])
-def test_a_level_that_replaces_a_different_value_is_logged_once(host, count):
-    reader = PayloadReader((PayloadRule(preset="telegraf"),))
-    for _ in range(2):
-        assert reader.attributes("telegraf/a/net", b"net,host=%s rx=1" % host)["host"] == "a"
-    assert ["has its own 'host'" in one for one in reader.losses.take_notices()] == [True] * count
+@pytest.mark.parametrize(("host", "own"), [(b"a", None), (rb"a\,b", "a,b")])
+@pytest.mark.parametrize("split", [False, True])
+def test_a_presets_level_keeps_the_payloads_different_value_under_another_name(host, own, split):
+    reader = PayloadReader((PayloadRule(preset="telegraf", split=split),))
+    (found,) = reader.readings("telegraf/a/net", b"net,host=%s rx=1" % host)
+    assert (found["host"], found["station"], found.get("reading.host")) == ("a", "a", own)
+    assert not reader.losses.take_notices()
+
+
+@pytest.mark.parametrize(
+    ("time", "timezone", "expected"),
+    [
+        (ISO, None, None),
+        (ISO, "UTC", T),
+        (ISO, "Etc/GMT-1", T - 3600),
+        (f"{ISO}+02:00", None, T - 7200),
+        (f"{ISO}+02:00", "Etc/GMT-1", T - 7200),
+        (T, None, T),
+    ],
+)
+def test_tasmotas_time_counts_only_if_its_zone_is_known(time, timezone, expected):
+    reader = PayloadReader((PayloadRule(preset="tasmota", timezone=timezone),))
+    found = reader.attributes("tele/shed/SENSOR", json.dumps({"Time": time, "t": 1}).encode())
+    assert (found.get("time"), found["Time"]) == (expected, time)
+
+
+def test_the_next_path_replaces_the_time_of_an_unset_gps_clock():
+    payload = json.dumps({"gps": "1980-01-06T00:00:12Z", "received": T})
+    assert read(payload, attributes={"time": ["gps", "received"]})["time"] == T

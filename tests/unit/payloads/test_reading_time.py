@@ -4,7 +4,7 @@ import pytest
 
 from actors.services.sinks.messages import time_of
 from cluster.readings.reading import ReadingColumns, readings_of
-from tests.support.inputs.publications import CASES, NOW
+from tests.support.inputs.publications import ARCHIVED_1980_TIMES, CASES, NOW, UNSET_GPS_TIMES
 from tests.support.sinks import notification
 
 
@@ -25,3 +25,13 @@ def test_an_unset_clock_dates_no_reading(time):
 )
 def test_an_archive_from_1900_keeps_its_dates(time, days):
     assert time_of(notification(time_us=NOW * 10**6, time=time)) == -2_208_988_800 + days * 86_400
+
+
+@pytest.mark.parametrize("time", UNSET_GPS_TIMES)
+def test_an_unset_gps_clock_dates_no_reading(time):
+    assert time_of(notification(time_us=NOW * 10**6, time=time)) == NOW
+
+
+@pytest.mark.parametrize(("time", "time_s"), ARCHIVED_1980_TIMES.items())
+def test_an_archive_of_1980_keeps_its_dates(time, time_s):
+    assert time_of(notification(time_us=NOW * 10**6, time=time)) == time_s
