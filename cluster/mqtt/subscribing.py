@@ -6,7 +6,7 @@ retained messages again, but the connection point sends those only to new subscr
 subscription*, or *fetcher*, with the same filter gets them. This causes no duplicates, since one notification lists all
 matching subscriptions. The fetcher is closed after its last NotifyValid frame. A persistent session gets its retained
 messages from its queue, and an empty such frame once it has acknowledged them. A further SUBSCRIBE replaces the
-fetcher. `delivery/held_back.py` keeps the retained messages from overtaking live ones.
+fetcher. `delivery/older_values.py` keeps the retained messages from overtaking live ones.
 
 A durable session stores only filters. To restore a persistent session, the client's text and options are therefore
 embedded in the filter, in an `or` branch that is never true.

@@ -7,5 +7,5 @@ run_tokens           acknowledges runs to the exit points, or withholds that as 
 prompt_subscribers   decides whether a backlog is the subscriber's fault, or whether its publishers must wait
 notification_writer  sends queued notifications within each client's credit
 initial_delivery     writes a new subscription's retained messages to the client or its durable queue
-held_back            keeps the retained messages of a repeated MQTT SUBSCRIBE from overtaking live ones
+older_values         moves what was matched before a subscription existed ahead of its retained messages
 """

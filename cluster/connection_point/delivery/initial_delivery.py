@@ -1,8 +1,8 @@
 """Delivers the retained messages to new subscriptions that request them.
 
 The session's outbox is paused until all of them are written, so that they precede live notifications. For a durable
-session they go into its queue, which preserves that order even while the client is offline. What was queued before an
-MQTT SUBSCRIBE or a change of context goes first, because it may have older values of the same keys.
+session they go into its queue, which preserves that order even while the client is offline. What was matched before the
+subscription or the change of context goes first, because it may have older values of the same keys (`older_values.py`).
 
 An `Initial` (`retained/initial.py`) is one subscription's progress. The methods' `number` is the session's number, and
 `initial.number` the subscription's.
@@ -14,7 +14,7 @@ from itertools import chain, islice, takewhile
 
 from cluster.config import Config
 from cluster.connection_point.clients.sweep import Sweep
-from cluster.connection_point.delivery.held_back import HeldBack
+from cluster.connection_point.delivery.older_values import OlderValues
 from cluster.connection_point.delivery.split_messages import is_mqtt_subscriber
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import Journal, SaveWatermarks
@@ -31,7 +31,6 @@ from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.helpers.empty import NO_DICT
 from cluster.messages import Log, RetainedPublication
-from cluster.mqtt.subscribing import FETCHER_BIT
 from cluster.wire.frames import NotifyValid
 from cluster.wire.sequences import Key, Watermarks
 
@@ -85,9 +84,13 @@ class InitialDelivery:
                 if connection is not None and connection.session is not None:
                     self._out.write(connection.session, answer)
 
-    def give(self, number: int, session: Session) -> None:
-        """Write retained messages to the client while it has credit, and request further pages."""
-        searches, flight, held_back = self._retained.searches, session.outbox.flight, HeldBack(session)
+    def give(self, number: int, session: Session, send_ahead: Callable[[Session], None]) -> None:
+        """Write retained messages to the client while it has credit, and request further pages.
+
+        `send_ahead` sends the notifications that precede them. While any of those remain, no credit is left.
+        """
+        searches, flight, older = self._retained.searches, session.outbox.flight, self._older_values(session)
+        send_ahead(session)
         # Each step runs for several subscriptions before the next one. That is much faster than all steps for one
         # subscription after another, because a short loop stays in the processor's caches.
         for initials in _being_served(session):
@@ -98,7 +101,14 @@ class InitialDelivery:
             frames: list[NotifyValid] = []
             for initial in initials:
                 while not initial.needs_page and (credit := flight.credit):
-                    self._sift(session, initial, held_back)
+                    # An older value could not pass this subscription's retained messages without passing those of
+                    # the earlier subscriptions, for which it may be a newer one.
+                    if session.outbox.queued and initial.number != next(iter(session.subscriptions.serving)):
+                        break
+                    if _make_way(session, initial, older):
+                        self._write(session, frames)
+                        send_ahead(session)
+                        continue
                     if self._frame_some(session, initial, credit, frames):
                         searches.forget(number, initial)
                         del session.subscriptions.serving[initial.number]
@@ -107,8 +117,12 @@ class InitialDelivery:
                             _end(session, initial.number)
                         break
                     searches.ask_more(number, initial)
-            for frame in frames:
-                self._out.write(session, frame)
+            self._write(session, frames)
+
+    def _write(self, session: Session, frames: list[NotifyValid]) -> None:
+        for frame in frames:
+            self._out.write(session, frame)
+        frames.clear()
 
     def _frame_some(self, session: Session, initial: Initial, credit: int, frames: list[NotifyValid]) -> bool:
         """Add one frame of buffered retained messages; return whether the subscription now has all of them."""
@@ -131,15 +145,15 @@ class InitialDelivery:
 
     def queue(self, number: int, session: Session, durable: DurableSession) -> None:
         """Add retained messages to a durable session's queue while it has capacity, and request further pages."""
-        held_back = HeldBack(session)
+        older = self._older_values(session)
         for initial in chain.from_iterable(_being_served(session)):
-            is_served = self._queue_some(session, durable, initial, held_back)
+            is_served = self._queue_some(session, durable, initial, older)
             while (
                 not is_served
                 and durable.reservations.has_space(initial.number)
                 and self._retained.searches.ask_more(number, initial)
             ):
-                is_served = self._queue_some(session, durable, initial, held_back)
+                is_served = self._queue_some(session, durable, initial, older)
             if is_served:
                 self._retained.searches.forget(number, initial)
                 durable.reservations.close(initial.number)
@@ -148,10 +162,10 @@ class InitialDelivery:
                 if not initial.prune(self._last_live(session)):
                     _end(session, initial.number)
 
-    def _queue_some(self, session: Session, durable: DurableSession, initial: Initial, held_back: HeldBack) -> bool:
+    def _queue_some(self, session: Session, durable: DurableSession, initial: Initial, older: OlderValues) -> bool:
         """Queue the buffered retained messages; return whether the subscription now has all of them."""
         while not initial.is_exhausted and durable.reservations.has_space(initial.number):
-            self._sift(session, initial, held_back)
+            _make_way(session, initial, older)
             batch, skipped = self._take(session, initial, PAGE_MESSAGES)
             if not batch and not skipped:
                 break
@@ -181,9 +195,8 @@ class InitialDelivery:
                 self._out.write(session, frame_of(number, [], last=True))
             subscriptions.fetchers = fetchers or NO_DICT
 
-    def _sift(self, session: Session, initial: Initial, held_back: HeldBack) -> None:
-        if initial.number & FETCHER_BIT and is_mqtt_subscriber(self._table, session):
-            initial.sift(partial(held_back.includes, initial.number))
+    def _older_values(self, session: Session) -> OlderValues:
+        return OlderValues(session, is_mqtt=is_mqtt_subscriber(self._table, session))
 
     def _take(
         self, session: Session, initial: Initial, most: int
@@ -238,14 +251,26 @@ def _end(session: Session, number: int) -> None:
         initials.clear()  # frees the hash table
 
 
+def _make_way(session: Session, initial: Initial, older: OlderValues) -> bool:
+    """Move the older values of the newly found retained messages ahead of them. Return whether there were any."""
+    results = initial.new_keyed_results()
+    if not results or not session.queue.queued:
+        return False
+    if (filters := session.context_filters) is not None and initial.number in filters.by_number:
+        results = [one for one in results if filters.is_owed(initial.number, one)]
+    return older.move_ahead(initial, results)
+
+
 def _being_served(session: Session) -> Iterator[list[Initial]]:
     """Yield batches of the subscriptions whose turn it is to fetch retained messages.
 
     These are the session's first SERVED_AT_ONCE searching subscriptions. When one finishes, the next takes its place.
+    None searches before the matchers have confirmed the earlier ones, or the notifications that pass their retained
+    messages could be newer than its results.
     """
     visited: set[int] = set()
     while True:
-        asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
+        asking = takewhile(lambda initial: initial.asking, session.subscriptions.serving.values())
         unvisited = [initial for initial in islice(asking, SERVED_AT_ONCE) if initial.number not in visited]
         if not unvisited:
             return

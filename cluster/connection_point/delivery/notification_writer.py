@@ -136,9 +136,7 @@ class NotificationWriter:
             assert session.connection is not None, f"{session.client_id} is not connected"
             can_send = self._table.connections[session.connection].full_ms is None and session.greeting is None
             if subscriptions.serving and can_send:  # retained messages precede the live ones
-                if chunks := session.outbox.take(subscriptions.ahead_upto):  # while any remain, no credit is left
-                    self._send(session, chunks)
-                self._initial_delivery.give(number, session)
+                self._initial_delivery.give(number, session, self._send_ahead)
             if can_send and not subscriptions.serving and (chunks := session.outbox.take()):
                 self._send(session, chunks)
             if session.lag is not None or session.outbox.queued:
@@ -149,6 +147,11 @@ class NotificationWriter:
                 continue
             if session.holds:
                 self._tokens.release(session)
+
+    def _send_ahead(self, session: Session) -> None:
+        """Send the notifications that precede the retained messages."""
+        if chunks := session.outbox.take(session.subscriptions.ahead_upto):
+            self._send(session, chunks)
 
     def _send(self, session: Session, chunks: list[Chunk]) -> None:
         self._drop_reports.send(session)

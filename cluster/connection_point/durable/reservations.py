@@ -3,7 +3,8 @@
 Retained messages are queued like other notifications, and must precede the subscription's live matches. Live matches
 can arrive first, however. A subscription opened with `initial="valid"` therefore gets a reservation of
 RESERVED positions after the last one in use. Nothing behind the reservation is sent until all its retained messages
-are queued and on disk. The unused positions then count as settled.
+are queued and on disk. The unused positions then count as settled. Notifications that were matched before the
+subscription existed can move into the reservation (`delivery/older_values.py`).
 
 After a crash, the reservations and their progress are read from disk. The live matches that arrived meanwhile are still
 in the queue, because none of them can have been sent.
@@ -12,6 +13,8 @@ in the queue, because none of them can have been sent.
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import islice
+
+from msgspec.structs import replace
 
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import OwedNotification
@@ -81,6 +84,10 @@ class Reservations:
         end = next(iter(self._ranges.values())).last if self._ranges else self._queue.next
         return min(end, *self.closed) if self.closed else end
 
+    def last_of(self, number: int) -> int:
+        """Return the last position that is reserved for a subscription."""
+        return self._ranges[number].last
+
     def open(self, number: int, initial: Initial) -> None:
         assert number not in self._ranges, f"subscription {number} is served already"
         first = self._queue.reserve(RESERVED)
@@ -105,14 +112,32 @@ class Reservations:
 
     def fill(self, number: int, publications: Iterable[RetainedPublication]) -> None:
         """Queue retained messages at the positions reserved for the subscription."""
+        numbers = columns.pack(columns.UINT32, [number])
+        entries = [
+            OwedNotification(0, (one.publisher, one.instance, one.time_us), one.sequence, numbers, one.payload, True)
+            for one in publications
+        ]
+        self._add(number, entries)
+        self._settlement.trim()
+
+    def move_ahead(self, number: int, positions: list[int]) -> None:
+        """Move notifications from behind a subscription's reservation into it, ahead of its further retained messages.
+
+        None of them can have been sent. One write stores their new positions, and settles their old ones.
+        """
+        # These are copies, because the next write may have yet to store the originals under their old positions.
+        self._add(number, [replace(self._queue.entries[position]) for position in positions])
+        for position in positions:
+            self._queue.remove(position, position)
+        self._queue.recount()
+
+    def _add(self, number: int, entries: list[OwedNotification]) -> None:
         last_queued = next(reversed(self._queue.entries), 0)
         reserved = self._ranges[number]
-        numbers = columns.pack(columns.UINT32, [number])
         positions = []
-        for one in publications:
+        for entry in entries:
             assert reserved.next <= reserved.last, f"subscription {number} is given more than {RESERVED}"
-            run = (one.publisher, one.instance, one.time_us)
-            self._queue.add(reserved.next, [OwedNotification(0, run, one.sequence, numbers, one.payload, given=True)])
+            self._queue.add(reserved.next, [entry])
             positions.append(reserved.next)
             reserved.next += 1
         self._queue.add_unstored(positions)
@@ -123,7 +148,6 @@ class Reservations:
             self._progress.insert(positions)
         else:
             self._progress.writable_ready().extend(positions)
-        self._settlement.trim()
 
     def close(self, number: int) -> None:
         """End a subscription's reservation of queue positions. The unused positions are skipped from now on."""

@@ -296,16 +296,21 @@ class ContextFilters:
         return [one for one in hits if one not in self.by_number or evaluate(self.exact(one), attributes)]
 
     def takes_retained(self, number: int, one: RetainedPublication) -> bool:
-        """Return whether a retained message is new and matches the current values. If so, record it as delivered."""
+        """Return whether a retained message `is_owed`. If so, record it as delivered."""
         key = number, one.publisher, one.instance, one.sequence
         if key in self._delivered:
             self._delivered.move_to_end(key)
-            return False
-        attributes, served = _decode_attributes(one.payload), self.by_number[number].served
-        if not evaluate(self.exact(number), attributes) or (served is not None and evaluate(served, attributes)):
+        if not self.is_owed(number, one):
             return False
         self._remember(key)
         return True
+
+    def is_owed(self, number: int, one: RetainedPublication) -> bool:
+        """Return whether a retained message is new and matches the current values."""
+        if (number, one.publisher, one.instance, one.sequence) in self._delivered:
+            return False
+        attributes, served = _decode_attributes(one.payload), self.by_number[number].served
+        return bool(evaluate(self.exact(number), attributes)) and (served is None or not evaluate(served, attributes))
 
     def forget_delivered(self, numbers: set[int]) -> None:
         self._delivered = OrderedDict.fromkeys(key for key in self._delivered if key[0] not in numbers)

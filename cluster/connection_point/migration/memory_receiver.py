@@ -113,10 +113,10 @@ class MemoryReceiver:
 
     def _give_retained(self, subscription: RuleSubscription[Session]) -> None:
         """Feed the retained messages to a restarted rule."""
-        subscriptions, number = subscription.session.subscriptions, subscription.number
-        held = subscriptions.held.get(number)
+        session, number = subscription.session, subscription.number
+        held = session.subscriptions.held.get(number)
         if held is not None and held.normal_form is not None:
             subscription.awaits_retained = True
-            subscriptions.serve(initial := Initial(number, held.normal_form))
+            session.serve(initial := Initial(number, held.normal_form))
             if not self._membership.recovering and held.change not in self._changes.in_flight:
-                self._retained.searches.ask(subscription.session.key & SESSION_MASK, initial)
+                session.search_retained(initial, self._retained.searches)

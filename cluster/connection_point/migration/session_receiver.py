@@ -261,8 +261,8 @@ class SessionReceiver:
         self._table.touched[durable.number] = copy.session
         if not self._membership.recovering:
             for initial in durable.reservations.serving.values():
-                if not initial.asking:
-                    self._retained.searches.ask(durable.number, initial)  # the matchers already have the subscription
+                if not initial.asking:  # the matchers already have the subscription
+                    copy.session.search_retained(initial, self._retained.searches)
         self._report_taken(durable.client_id, copy.donor, copy.handover)
 
     def _report_taken(self, client_id: str, donor: int, handover: int) -> None:

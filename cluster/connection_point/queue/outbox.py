@@ -31,7 +31,7 @@ the notifications of closed subscriptions without counting them as drops.
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final
@@ -398,12 +398,42 @@ class MemoryQueue(SessionQueue):
         if any(entry.chunk.only(live) is not entry.chunk for entry in self._queue.values()):
             self._queue_again(lambda chunk: chunk.only(live))
 
-    def _queue_again(self, select: Callable[[Chunk], Chunk]) -> None:
-        waiting, self._queue = list(self._queue.values()), OrderedDict()
+    def behind(self, position: int) -> list[tuple[Position, Chunk]]:
+        """Return the queued chunks that follow a position, in order, each with its own position."""
+        return [(one.position, one.chunk) for one in (*self._queue.values(), *self._fresh) if one.position > position]
+
+    def move_ahead(self, position: int, chosen: Collection[int]) -> None:
+        """Give some of the notifications `behind` a position that position. `chosen` has their indexes among those."""
+        ahead: list[_QueuedStretch] = []
+        others: list[_QueuedStretch] = []
+        is_chosen, first = np.zeros(self.queued, np.bool_), 0
+        is_chosen[list(chosen)] = True
+        for entry in (*self._queue.values(), *self._fresh):
+            if entry.position <= position:
+                ahead.append(entry)
+                continue
+            mask = is_chosen[first : first + len(entry.chunk)]
+            first += len(entry.chunk)
+            if mask.any():
+                ahead.append(_QueuedStretch(Position(position), entry.chunk.select(np.flatnonzero(mask))))
+                entry = _QueuedStretch(entry.position, entry.chunk.select(np.flatnonzero(~mask)))
+            if len(entry.chunk):
+                others.append(entry)
+        # They are all queued again as new ones, so that those which can be sent now never meet an overflow policy.
+        self._fresh = deque(_QueuedStretch(entry.position, entry.chunk) for entry in (*ahead, *others))
+        self._fresh_messages, self._fresh_bytes = self.unsent()
+        self._clear_queue()
+
+    def _clear_queue(self) -> None:
+        self._queue = OrderedDict()
         self._droppable.clear()
         self._newest.clear()
         self._beyond.clear()
         self._messages = self._bytes = self._beyond_messages = self._beyond_bytes = 0
+
+    def _queue_again(self, select: Callable[[Chunk], Chunk]) -> None:
+        waiting = list(self._queue.values())
+        self._clear_queue()
         for entry in waiting:
             chunk = select(entry.chunk)
             if len(chunk):

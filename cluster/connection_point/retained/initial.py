@@ -18,7 +18,6 @@ A durable session persists the merge position and the deduplication state with i
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from itertools import filterfalse
 from types import MappingProxyType
 
 import msgspec
@@ -55,7 +54,7 @@ class PartialAnswer(msgspec.Struct):
     """The id of the pending request, if any."""
     waited_ms: int = 0
     """How long the pages so far have waited for publications in flight."""
-    is_sifted: bool = False  # whether `Initial.sift` has seen the buffered page
+    is_new: bool = False  # whether `Initial.new_keyed_results` has yet to return the buffered page
 
 
 class Initial:
@@ -67,6 +66,8 @@ class Initial:
         self.upto: EntryId | None = None
         """All retained messages up to this (publisher, instance, sequence) have been processed."""
         self.asking = False  # whether the search has started
+        self.queued_before = 0
+        """The session's queue up to this position was matched before the search started."""
         self.live_has_gaps = False
         """Whether the subscription may have missed live publications, so that no result is skipped in their favour."""
         self.parts: dict[int, PartialAnswer] = {}  # by the connection point's slot
@@ -118,13 +119,16 @@ class Initial:
         part.buffer.extend(page)
         part.after = upto
         part.ended = ended
-        part.is_sifted = False
+        part.is_new = True
 
-    def sift(self, is_unwanted: Callable[[RetainedPublication], bool]) -> None:
-        """Remove results from the pages that have arrived since the last call."""
+    def new_keyed_results(self) -> list[RetainedPublication]:
+        """Return the results with a key that have been found since the last call, except those that arrive live."""
+        results: list[RetainedPublication] = []
         for part in self.parts.values():
-            if not part.is_sifted:
-                part.buffer, part.is_sifted = deque(filterfalse(is_unwanted, part.buffer)), True
+            if part.is_new:
+                part.is_new = False
+                results += [one for one in part.buffer if one.key and not self._arrives_live(id_of(one))]
+        return results
 
     @property
     def is_exhausted(self) -> bool:

@@ -107,14 +107,11 @@ class SubscriptionIntake:
         subscriptions.set_live(frame.number, True)
         if session.durable is None:
             session.outbox.set_policy(frame.number, policy)
-        if wants_retained and session.durable is not None:
-            session.durable.reservations.open(frame.number, Initial(frame.number, normal_form))
-            if frame.number & FETCHER_BIT and self._table.is_mqtt(session):
+        if wants_retained:
+            session.serve(Initial(frame.number, normal_form))
+            if session.durable is not None and frame.number & FETCHER_BIT and self._table.is_mqtt(session):
                 subscriptions.fetchers = subscriptions.fetchers or {}
                 subscriptions.fetchers[frame.number] = session.durable.queue.next - 1
-        elif wants_retained:
-            behind = session.outbox.last if self._table.is_mqtt(session) else 0  # MQTT has one stream for all filters
-            subscriptions.serve(Initial(frame.number, normal_form), behind=behind)
         self._send_change(session, frame.request, frame.number, normal_form)
         if contextual is not None:
             # Pass `asks_for_retained`, which stays true even if migrated rule state supplied the retained messages.
@@ -208,7 +205,7 @@ class SubscriptionIntake:
                 self._out.write(session, done)
             initial = subscriptions.serving.get(number)
             if initial is not None and not initial.asking:
-                self._retained.searches.ask(change.session, initial)
+                session.search_retained(initial, self._retained.searches)
         self._changes.report_if_rebuilt()
         self._client_departure.schedule_check()
 
@@ -224,8 +221,8 @@ class SubscriptionIntake:
 
     def ask_for_retained(self) -> None:
         """Resume the deliveries of retained messages that a recovery has interrupted."""
-        for number, session in self._table.sessions.items():
+        for session in self._table.sessions.values():
             for initial in session.subscriptions.serving.values():
                 held = session.subscriptions.held.get(initial.number)
                 if not initial.asking and held is not None and held.change not in self._changes.in_flight:
-                    self._retained.searches.ask(number, initial)
+                    session.search_retained(initial, self._retained.searches)

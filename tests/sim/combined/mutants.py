@@ -105,7 +105,7 @@ MUTANTS = {
         ".mqtt.wills.Wills._ask", lambda self, will: self._journal.write(RemoveRetained(*will.id[:2], -will.id[2]))
     ),
     "older-values-follow": returns(".retained.in_flight.RecentValues.add", {}),
-    "fetcher-overtakes": returns(".delivery.held_back.HeldBack.includes", False),
+    "fetcher-overtakes": returns(".delivery.older_values.OlderValues.move_ahead", False),
     "qos0-redelivered": changed("mqtt.delivering.REDELIVERED", lambda _: 0),
     # Durable sessions
     "queue-out-of-order": before(f"{PROGRESS}.take", lambda self, *_: len(self.ready) > 1 and self.ready.rotate(1)),

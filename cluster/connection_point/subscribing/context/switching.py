@@ -344,13 +344,11 @@ class ContextSwitching:
         initial.live_has_gaps = True
         if number in subscriptions.initials:
             initial.resume(subscriptions.initials[number].given())
-        if session.durable is not None:
-            session.durable.reservations.open(number, initial)
-        else:
-            subscriptions.serve(initial, behind=session.outbox.last)
+        session.serve(initial)
+        if session.durable is None:
             # send before Done, so that the SDK's `caught_up` waits
             self._out.write(session, frame_of(number, [], last=False))
-        self._retained.searches.ask(session.key & SESSION_MASK, initial)
+        session.search_retained(initial, self._retained.searches)
 
     def _narrow(self, session: Session, filters: ContextFilters, change: ContextChange, keep: int) -> Iterator[int]:
         """Once the publications in flight are matched, leave the matchers only the OLD or the NEW filters."""
