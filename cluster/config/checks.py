@@ -62,10 +62,6 @@ def wrong_sinks(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
                 yield path, "a sink does not end, so it cannot have 'before' or 'lifetime'"
             if past is not None and config.output.path is None:
                 yield path, "the past is stored only with output.path"
-            reads_output = config.output.path is not None and (past is not None or sink.policy != "block")
-            if sink.sends_payload and reads_output and not config.output.payloads:
-                reason = "needs output.payloads: true, because a sink that falls behind continues from the output"
-                yield ("sinks", name, sink.kind, "payload"), reason
             tree, has_rule = parse_sink_filter(text)
             if sink.alertmanager is not None and (has_rule or past or "condition" not in tree_inputs(tree)):
                 yield path, "must select conditions, as `exists condition` does, without a rule or 'since'"
@@ -170,9 +166,8 @@ def _wrong_network(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
 
 
 def _wrong_output(config: Config) -> Iterator[tuple[str, str]]:
-    for key in ("all", "payloads") if config.output.path is None else ():
-        if getattr(config.output, key):
-            yield (f"output.{key}", "nothing is written without output.path")
+    if config.output.all and config.output.path is None:
+        yield ("output.all", "nothing is written without output.path")
     for key in ("endpoint", "region", "credentials_file"):
         if getattr(config.output, key) is not None and not (config.output.path or "").startswith("s3://"):
             yield (f"output.{key}", "has no effect unless output.path is an s3:// URI")

@@ -6,7 +6,7 @@ decodes a record into rows.
 
 import sys
 from array import array
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -17,45 +17,70 @@ from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.messages.publications import Result
 from cluster.wire.columns import U32, UINT32, UINT64, cut, unpack
-from cluster.wire.content import ABOUT_HEADS, CONTENT, CONTINUED, Content, content_attributes, take_content
-from cluster.wire.results import PER_SEPARATOR, SCOPE_ATTRIBUTE
+from cluster.wire.content import (
+    ABOUT_HEADS,
+    ATTRIBUTES_ONLY,
+    CONTENT,
+    CONTINUED,
+    UNSTORED,
+    Content,
+    content_attributes,
+    take_content,
+)
+from cluster.wire.results import PER_SEPARATOR, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
 
 FEW = 64
 """The number of values up to which plain Python is as fast as numpy, given numpy's fixed overhead."""
 
 
+type Value = bool | int | float | str | None
+
+_QOS = ("0", "1", "2")  # how a content begins
 _decode = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).decode
 
 
-def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[str, bool | int | float | str | None]:
-    """Decode a publication's attributes, and drop the raw MQTT content unless `with_payload` is set.
+def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[str, Value]:
+    """Decode a publication into the attributes of its row. The raw MQTT content stays only `with_payload`.
 
-    A condition's result keeps `PER_ATTRIBUTE`, without which a replay could not grant access to it by key. A will or
-    a message on a side topic keeps its mark (`About`). `wire/content.py` describes the content attributes.
+    A condition's result keeps `PER_ATTRIBUTE`, without which a replay could not grant access to it by key.
+    `wire/content.py` describes the content attributes, and the marks that take their place.
     """
     attributes = _decode(publication)
-    # The raw content is kept. It is a string in the attribute CONTENT, and a long one continues in numbered attributes.
-    if with_payload and type(text := attributes.get(CONTENT)) is str and not text.startswith(PER_SEPARATOR):
+    text = attributes.get(CONTENT)
+    if type(text) is not str or not text.startswith(_QOS):
+        if SCOPE_ATTRIBUTE in attributes and str(text).startswith(PER_SEPARATOR):
+            return attributes  # a condition's result, in which the same attribute lists the key's attributes
+        # Any other value is no content. It must go, or a publisher could forge a mark, and end other clients' replays.
+        if CONTENT in attributes:
+            _drop_content(attributes)
+        return {CONTENT: ATTRIBUTES_ONLY, **attributes} if "topic" in attributes else attributes
+    if with_payload:
         if CONTINUED not in attributes and '"expires_s"' not in text:
             return attributes
         # Readers hide one attribute, so the pieces are joined. An expiry would make a replay skip the message.
         if (content := take_content(attributes)) is None:
-            return attributes
+            return {CONTENT: ATTRIBUTES_ONLY, **attributes}
         return {**content_attributes(msgspec.structs.replace(content, expires_s=None), sys.maxsize), **attributes}
-    # The raw content is dropped. In a condition's result, the same attribute lists the key's attributes, and stays.
-    if CONTENT in attributes and not (
-        SCOPE_ATTRIBUTE in attributes and str(attributes[CONTENT]).startswith(PER_SEPARATOR)
-    ):
-        if type(text := attributes[CONTENT]) is str and text.startswith(ABOUT_HEADS, 1):
-            mark = Content(about=(take_content(attributes) or Content()).about)
-            # "-" replaces the QoS digit, so that no reader takes the mark for a message with an empty payload.
-            return {CONTENT: "-" + content_attributes(mark, sys.maxsize)[CONTENT][1:], **attributes}
-        del attributes[CONTENT]
-        if CONTINUED in attributes:
-            number = 1
-            while attributes.pop(f"{CONTENT}{number}", None) is not None:
-                number += 1
-    return attributes
+    if text.startswith(ABOUT_HEADS, 1):  # a will or a message on a side topic keeps its mark (`About`)
+        mark = Content(about=(take_content(attributes) or Content()).about)
+        return {CONTENT: UNSTORED + content_attributes(mark, sys.maxsize)[CONTENT][1:], **attributes}
+    _drop_content(attributes)
+    return attributes if type(attributes.get("topic")) is str else {CONTENT: UNSTORED, **attributes}
+
+
+def _drop_content(attributes: dict[str, Value]) -> None:
+    del attributes[CONTENT]
+    if CONTINUED in attributes:
+        number = 1
+        while attributes.pop(f"{CONTENT}{number}", None) is not None:
+            number += 1
+
+
+def lacks_payload(publisher: str, row: Mapping[str, Value]) -> bool:
+    """Return whether a row's message had a payload that is not stored. `output.payloads.lack_payloads` is its twin."""
+    if publisher.startswith(PUBLISHER_PREFIX):  # the broker's own publications repeat the topics of readings
+        return False
+    return str(row[CONTENT]).startswith(UNSTORED) if CONTENT in row else type(row.get("topic")) is str
 
 
 type HitColumns = Result | MatcherHits

@@ -331,6 +331,8 @@ class PastRead(NamedTuple):
     """Each of `ReadPast.restarts_us`, with the acceptance time of the last row seen before it, matching or not."""
     end: Offsets | None = None
     """`ReadPast.end` without the rows beyond `ReadPast.until`, or None if the read has failed."""
+    without_payload: tuple[tuple[int, ...], ...] = ()
+    """For each batch, the indexes of the rows whose message had a payload that is not stored."""
 
 
 Event = (

@@ -19,6 +19,7 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from cluster.language import decode_normal
 from cluster.language.denormalise import tree_of_normal
@@ -29,7 +30,7 @@ from cluster.output.disk import Disk
 from cluster.output.errors import OutputError
 from cluster.output.evaluate import COLUMNS, halves, true_rows
 from cluster.output.manifest import Segment
-from cluster.output.payloads import payloads_of
+from cluster.output.payloads import lack_payloads, payloads_of
 from cluster.output.reader import Log
 from cluster.output.rows import fixed
 from cluster.rules.keys import publisher_bit
@@ -115,7 +116,7 @@ class _Scan:
 
     def read(self) -> PastRead:
         request = self.request
-        offsets, batches, time_us = dict(request.offsets), [], 0
+        offsets, batches, without_payload, time_us = dict(request.offsets), [], [], 0
         for _ in range(BATCHES):
             rows = self._rest if self._rest is not None and len(self._rest) else next(self._merged, None)
             if rows is None:
@@ -128,6 +129,7 @@ class _Scan:
             time_us = int(_ints(rows, "time_released")[-1])
             if len(matching := rows.filter(rows.column("payload").is_valid())):  # drops the progress rows
                 batches.append(_notify_columns(matching))
+                without_payload.append(tuple(pc.indices_nonzero(matching.column("lacks_payload")).to_pylist()))
         self.request = request._replace(offsets=offsets)
         return PastRead(
             request.reader,
@@ -139,6 +141,7 @@ class _Scan:
             oldest_us=self._oldest_us,
             stops_us=tuple(self._stops_us.items()),
             end=request.end,
+            without_payload=tuple(without_payload),
         )
 
     def close(self) -> None:
@@ -224,7 +227,8 @@ class _Scan:
         payloads = payloads_of(rows)
         if not is_last_wanted:
             payloads = pa.concat_arrays([payloads.slice(0, len(rows) - 1), pa.nulls(1, pa.binary())])
-        return rows.select(_SCALARS).append_column("payload", payloads)
+        matching = rows.select(_SCALARS).append_column("payload", payloads)
+        return matching.append_column("lacks_payload", lack_payloads(rows))
 
 
 def _overlapping(segments: Iterable[Segment]) -> list[list[Segment]]:

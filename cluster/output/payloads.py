@@ -12,8 +12,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from cluster.output.evaluate import COLUMNS, halves
-from cluster.wire.content import CONTENT, take_content
-from cluster.wire.results import PER_SEPARATOR
+from cluster.output.rows import fixed
+from cluster.wire.content import CONTENT, UNSTORED, take_content
+from cluster.wire.results import PER_SEPARATOR, PUBLISHER_PREFIX
 
 # The type bytes of MessagePack. True is _FALSE + 1.
 _NIL, _FALSE, _FLOAT64, _UINT64, _INT64, _MAP16, _MAP32 = 0xC0, 0xC2, 0xCB, 0xCF, 0xD3, 0xDE, 0xDF
@@ -41,6 +42,25 @@ def payloads_of(batch: pa.RecordBatch) -> pa.BinaryArray:
         parts.append(pc.binary_join(pa.ListArray.from_arrays(begins - first, entries), _NO_BYTES))
     head = _tagged(_MAP16, counts.astype(">u2")) if counts.max() < 1 << 16 else _tagged(_MAP32, counts.astype(">u4"))
     return pc.binary_join_element_wise(head, *parts, _NO_BYTES)
+
+
+def lack_payloads(batch: pa.RecordBatch) -> pa.BooleanArray:
+    """Return `exit_point.matched.lacks_payload` for each row. The batch must have `publisher` and `strings`."""
+    strings = batch.column("strings")
+    has_topic = _texts_named(strings, "topic").is_valid()
+    is_marked = pc.starts_with(_texts_named(strings, CONTENT), UNSTORED)  # null for a row without a content
+    is_own = pc.starts_with(batch.column("publisher").cast(pa.string()), PUBLISHER_PREFIX)
+    return pc.and_not(pc.coalesce(is_marked, has_topic), is_own)
+
+
+def _texts_named(strings: pa.MapArray, name: str) -> pa.Array:
+    """Return each row's value of this name, or null. Unlike `map_lookup`, this accepts dictionary-encoded names."""
+    begins = strings.offsets.to_numpy()
+    first, count = int(begins[0]), int(begins[-1] - begins[0])
+    found = first + np.flatnonzero(pc.equal(strings.keys.slice(first, count), name).to_numpy(zero_copy_only=False))
+    entries = np.full(len(strings), -1)
+    entries[np.searchsorted(begins, found, "right") - 1] = found
+    return strings.items.take(fixed(entries, valid=entries >= 0)).cast(pa.string())
 
 
 def original_payload(strings: Iterable[tuple[str, str]]) -> bytes | None:

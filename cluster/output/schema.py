@@ -17,7 +17,7 @@
     clients        the sorted, distinct ids of their clients
 
 With `output.payloads`, `strings` also has the content of an MQTT message, as one entry (see `wire/content.py`).
-Without it, that entry has only the mark of a will or of a message on a side topic.
+In other rows, that entry is absent or only a mark, such as that of a will.
 
 Each attribute appears in only one column. The partition column `date`, the UTC day of time_accepted, is stored in the
 folder name instead of the file.

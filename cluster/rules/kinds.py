@@ -19,6 +19,11 @@ def states_of(parsed: ParsedRule) -> list[str]:
     return states or ["report" if parsed.rule == "show" else "reading"]
 
 
+def passes_readings(parsed: ParsedRule) -> bool:
+    """Return whether the rule's results are the readings themselves, with their payloads."""
+    return parsed.rule in ("at_most", "every", "only", "lifetime")
+
+
 def rule_of(parsed: ParsedRule, limits: RuleLimits, context: Context) -> RuleType:
     """Return the object that evaluates this kind of rule."""
     if parsed.zone_test is not None:

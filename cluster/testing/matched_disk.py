@@ -12,7 +12,7 @@ from itertools import count, islice
 import msgspec
 
 from cluster.exit_point.marks import WrittenMarks
-from cluster.exit_point.matched import MatchedRow, rows_of, stored_attributes
+from cluster.exit_point.matched import MatchedRow, lacks_payload, rows_of, stored_attributes
 from cluster.exit_point.release_clock import ReleaseClock
 from cluster.language import decode_normal, normal_matches
 from cluster.messages import AppendOutput, CutOutput, OutputCut, PastRead, ReadPast, Stamp
@@ -107,7 +107,7 @@ class MatchedDisk:
             for slot, end in ends.items()
         ]
         following = list(islice(merge(*logs), count))
-        time_us = 0
+        time_us, without_payload = 0, []
         for _, slot, offset in following:
             run, sequence, payload, _ = self.slots[slot].rows[offset]
             offsets[slot], time_us = offset + 1, run.time_us
@@ -117,7 +117,9 @@ class MatchedDisk:
                 payload = msgspec.msgpack.encode(attributes)
                 numbers = pack(UINT32, [0]), pack(UINT64, [sequence]), pack(UINT32, [len(payload)])
                 batches.append(([(run.publisher, run.instance, time_us)], *numbers, payload))
-        return PastRead(asked.reader, tuple(batches), offsets if following else ends, time_us, end=ends)
+                without_payload.append((0,) if lacks_payload(run.publisher, attributes) else ())
+        offsets = offsets if following else ends
+        return PastRead(asked.reader, tuple(batches), offsets, time_us, end=ends, without_payload=(*without_payload,))
 
     def _end(self, slot: int, asked: ReadPast) -> int:
         end = asked.end[slot]

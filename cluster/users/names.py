@@ -22,6 +22,8 @@ RESERVED_NAMES: Final = ("condition", "link", INTERNAL_USER)
 """User names reserved for the cluster's own publications."""
 LINK_SOURCE_PREFIX: Final = "link/to/"
 """How the client id of a link at its source begins, after the user's name."""
+HTTP_PREFIX: Final = "http-"
+"""How the client ids with which the HTTP API acts for its callers begin, after the user's name."""
 _MAY_BE_INTERNAL: Final = re.compile(
     "|".join(map(re.escape, (PUBLISHER_PREFIX, SESSION_PREFIX, MARK, "link/", f"{INTERNAL_USER}/")))
 )
@@ -89,6 +91,10 @@ def service_of(client_id: str) -> str:
     if name.startswith((LINK_SOURCE_PREFIX, "link/from/")):
         return "link"
     return "cluster" if client_id.startswith(f"{INTERNAL_USER}/") else ""
+
+
+def is_http_client(client_id: str) -> bool:
+    return (client_name(client_id) or client_id).startswith(HTTP_PREFIX)
 
 
 def client_name(client_id: str) -> str:

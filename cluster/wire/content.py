@@ -11,7 +11,9 @@ A publication thus remains a single map, which every layer and storage format al
 attributes like any other that no filter mentions.
 
 The first property is `about`, if there is one. Where the matched output keeps no payload, it keeps that property with
-"-" as the QoS. This is no valid content, so every reader removes it.
+"-" as the QoS (UNSTORED). This is no valid content, so every reader removes it. Neither is ATTRIBUTES_ONLY, with which
+the output marks a publication that has a topic, but never had a payload. A row with a topic and no content is thus
+always one that cannot be given back, whichever release has written it.
 """
 
 from base64 import b64decode, b64encode
@@ -22,6 +24,8 @@ import msgspec
 from msgspec import Meta
 
 CONTENT = "\0content"
+
+UNSTORED, ATTRIBUTES_ONLY = "-", "+"
 
 _PACKED = CONTENT.encode()
 _PLAIN, _RETAINED, BINARY, PROPERTIES = 0x40, 1, 2, 4  # bits of the flags character; _PLAIN is always set

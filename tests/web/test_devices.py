@@ -326,7 +326,7 @@ async def test_a_gateway_that_is_cut_off_stays_listed_and_a_payload_is_shown_wit
     def states(answer):
         return [(one["name"], one["connected"]) for one in answer["gateways"]]
 
-    output = {"path": "output", "all": True, "segment_age_s": 0.05}
+    output = {"path": "output", "all": True, "payloads": False, "segment_age_s": 0.05}
     async with edge_broker(tmp_path / "home") as home, edge_broker(tmp_path / "city", output=output) as city:
         async with console_for(city) as console:
             async with gateway(tmp_path, home, city.url, outbox={"send": "all"}) as running:

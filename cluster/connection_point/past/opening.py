@@ -83,6 +83,12 @@ def missing_rows(cursor: Cursor, read: PastRead) -> tuple[int, str]:
     return (end_us, cause) if is_new else NO_GAP
 
 
+def missing_payloads(newest_us: int) -> tuple[int, str]:
+    """Return the gap that ends with a row whose payload is missing, or NO_GAP for the time 0."""
+    cause = "earlier messages were stored without their payloads (output.payloads), and later ones may be too"
+    return (newest_us, cause) if newest_us else NO_GAP
+
+
 def unstored_time(cursor: Cursor, read: PastRead, stored: StoredSince | None, now_us: int) -> tuple[int, str]:
     """Return the end and the cause of a time after the cursor in which not all publications were stored, or NO_GAP."""
     if stored is None:

@@ -59,7 +59,7 @@ async def test_a_delayed_will_without_a_preset_under_a_role(tmp_path):
         for one in received:
             assert (one.attributes, one.properties) == ({"t": 0, "customer": "acme", "topic": "v/oven"}, ())
         await (reader := await Device().connect(port, "reader", **login)).subscribe("where/true since 1h/#")
-        assert await reader.message() == ("where/true since 1h/v/oven", b'{"customer":"acme","t":0}')
+        assert await reader.message() == ("where/true since 1h/v/oven", b'{"t":0,"customer":"acme"}')
         await Device.close_all()
     assert answers(tmp_path) == {("v/oven", "will", "acme, v/oven")}
 

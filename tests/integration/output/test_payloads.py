@@ -9,13 +9,12 @@ from click.testing import CliRunner
 
 from actors.cli import main
 from cluster import connect
-from cluster.errors import ConfigError
 from cluster.output import adopting
 from cluster.output.disk import LocalDisk
 from cluster.output.reader import open_log
 from cluster.output.tidying import TidySettings
 from cluster.wire.content import Content
-from tests.support.brokers.edge import edge_broker, edge_config, write_users
+from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.conversation import conversation
 from tests.support.output.commands import write
 from tests.support.output.source import read
@@ -23,7 +22,7 @@ from tests.support.sinks import Receiver, running
 from tests.support.waiting import until
 
 PAYLOADS = [b"21.70", b'{"ENERGY": {"Power": 4}}', b"\xff\x00\x01\x02", b"\nline", "é".encode() * 50_000]
-OUTPUT = {"path": "output", "all": True, "payloads": True, "segment_age_s": 0.05}
+OUTPUT = {"path": "output", "all": True, "segment_age_s": 0.05}
 
 
 def test_segments_with_and_without_payloads_mix_and_merge(tmp_path):
@@ -94,13 +93,6 @@ async def test_a_replay_and_a_sink_that_reads_it_get_the_original_bytes(tmp_path
                 await until(lambda: len(receiver.accepted) == len(PAYLOADS))
     bodies = [json.loads(one.body) for one in receiver.accepted]
     assert (bodies[0]["payload"], bodies[2]["payload_base64"]) == ("21.70", "/wABAg==")
-
-
-def test_a_sink_cannot_ask_for_payloads_that_its_backlog_would_lack(tmp_path):
-    sink = {"filter": "*", "webhook": {"url": "http://127.0.0.1:1/", "payload": True}}
-    edge_config(tmp_path, sinks={"a": sink})
-    with pytest.raises(ConfigError, match=r"sinks.a.webhook.payload: needs output.payloads: true"):
-        edge_config(tmp_path, sinks={"a": sink}, output={"path": "output"})
 
 
 @pytest.mark.full

@@ -16,6 +16,7 @@ from actors.broker.process.tasks import Tasks
 from actors.services.web.api.forms import HttpError
 from actors.services.web.api.logins import Caller
 from cluster.client import Client
+from cluster.users.names import HTTP_PREFIX
 
 IDLE_S = 60.0
 CLIENTS_MAX = 1_000
@@ -51,7 +52,7 @@ class PublishingClients:
         if shared is None or shared.client.closed:
             if len(self._clients) >= CLIENTS_MAX:
                 self._close_least_used()
-            shared = _SharedClient(self._connect(**caller.client_options(f"http-{secrets.token_hex(4)}")))
+            shared = _SharedClient(self._connect(**caller.client_options(f"{HTTP_PREFIX}{secrets.token_hex(4)}")))
         self._clients[login] = shared
         self._waiting[user] += 1
         shared.requests += 1

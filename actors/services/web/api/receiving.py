@@ -44,6 +44,7 @@ from cluster.language.inputs import tree_inputs
 from cluster.language.replay_clauses import NOW, Past, past_of, split_past, with_past
 from cluster.quota import Quota
 from cluster.readings.reading import ReadingColumns
+from cluster.users.names import HTTP_PREFIX
 from cluster.wire.results import NAME_ATTRIBUTE
 
 HEARTBEAT_S = 15.0
@@ -210,7 +211,7 @@ class Receiving:
         self._open[address] += 1
         ticket.streams += 1
         try:
-            options = caller.client_options(f"http-{secrets.token_hex(4)}")
+            options = caller.client_options(f"{HTTP_PREFIX}{secrets.token_hex(4)}")
             async with self._connect(**options, reconnect="migrate") as client:
                 yield client
         finally:

@@ -204,7 +204,6 @@ function messageView({ name, message: stored, problems }) {
         ${awaited.busy ? "Waiting for a message…"
           : waited?.data?.message === null ? "No message has arrived while waiting."
           : waited?.data?.message.payload === null ? "The message has attributes, but no payload of its own." : nothing}
-        ${session.about.operator ? html`With <code>output.payloads: true</code>, the payloads of MQTT messages are stored.` : nothing}
       </p>
       ${waited ? failureView(awaited) : nothing}` : nothing}
   </section>`;
