@@ -149,7 +149,7 @@ def test_a_cut_list_is_marked_counted_and_logged():
         ([{"n": "y", "u": "lat", "v": 40.1}], {"split": True}, "lat", {"y"}),
         ({"m": [{"name": "t", "value": "1.5"}]}, {}, "m.t", {"m.0.value"}),
         ({"d": {"a": 1}, "gps": {"lat": 1, "lon": 2}}, {"root": "d"}, "lon", {"gps.lon"}),
-        ({"object": {"latitude": "40.5"}}, {"preset": "chirpstack"}, "lat", {"latitude", "object.latitude"}),
+        ({"object": {"lat": "40.5", "lng": 3}}, {"preset": "chirpstack"}, "lon", {"lng", "object.lng"}),
         ({"a": 1, "b": 1}, {}, "a", None),
     ],
 )
