@@ -78,6 +78,7 @@ from cluster.connection_point.subscribing.subscription_intake import Subscriptio
 from cluster.interest.directory import SourceDirectory
 from cluster.messages import Definition
 from cluster.users.gate import Gate
+from cluster.users.imitations import Imitations
 
 TRACKED_PUBLISHERS = 1_000_000
 """Maximum number of publishers whose last delivered sequence is tracked, at about 200 bytes each."""
@@ -139,6 +140,9 @@ class Parts:
             payloads=self.payloads,
         )
         self.retirement = Retirement(clock, out, journal, rule_runner)
+        imitations = self.imitations = Imitations(
+            lambda publisher: gate.owner_permission(publisher, None), config.client_limits.string_bytes
+        )
         replays = self.replays = Replays(
             config=config,
             clock=clock,
@@ -149,6 +153,7 @@ class Parts:
             journal=journal,
             rule_runner=rule_runner,
             clocks=clocks,
+            imitations=imitations,
         )
 
         # The path from clients to access points.
@@ -156,6 +161,7 @@ class Parts:
             slot=slot, incarnation=incarnation, config=config, send=channel.send, journal=journal
         )
         rule_runner.retained_fills = retained.store.fills
+        retained.searches.rename_imitations = imitations.stored
         forwarder = self.forwarder = Forwarder(out)
         publication_intake = self.publication_intake = PublicationIntake(
             config=config,
@@ -169,6 +175,7 @@ class Parts:
             retained=retained,
             forwarder=forwarder,
             payloads=self.payloads,
+            imitations=imitations,
         )
         interest = self.interest = InterestTracker(
             config=config,

@@ -51,11 +51,15 @@ def gateway_stamp(reading: Reading) -> None:
 
 
 def _keep_attested(result: Reading) -> None:
-    """Let sinks still recognise the result of a gateway further down, whose stamps privacy rules may have removed."""
+    """Let the destination recognise a condition's result.
+
+    Privacy rules may have removed the stamps of a gateway further down. A result also repeats its reading, whose stamps
+    name a device.
+    """
     attributes = result.attributes
     attributes.pop(FROM_DEVICE, None)
     attributes.setdefault(EDGE_TIME, result.time_us // 1000 / 1000)
-    if not is_forwarded_result(attributes):  # the new stamp names that gateway as if it were a device
+    if not is_forwarded_result(attributes):  # the stamp names a device, or that gateway as if it were one
         del attributes["edge.publisher"]
 
 
@@ -102,9 +106,7 @@ class Route:
             reading.key = retained_key(reading.key.lstrip("\0"))  # a broker refuses long keys, and those of conditions
         if self.stamp is not None:
             self.stamp(reading)
-            if is_result:  # it repeats its reading, whose device must not be able to discredit it
-                reading.attributes.pop(FROM_DEVICE, None)
-            elif is_relayed:
+            if is_result or is_relayed:
                 _keep_attested(reading)
             elif not (reading.publisher or RESULT_SIGNS.isdisjoint(reading.attributes)):
                 reading.attributes[FROM_DEVICE] = True

@@ -10,6 +10,7 @@ template           role filters with the placeholders `{user}` and `{client}`
 permission         one user's effective permission
 publishing_rights  enforcement of a role's `set` and `publish` on publications and replacing keys
 payload_binding    finding and replacing attribute values in a JSON payload
+imitations         renames the attribute by which a reading could pass for a condition's result
 result_grants      the condition results that a role's `receive` grants
 budgets            rate limits for publishing and for failed logins
 usage              a user's current resource usage

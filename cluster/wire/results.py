@@ -51,6 +51,8 @@ STATE_NOTICES: Final = ("restarted", "ended")
 
 They contain no data from readings.
 """
+ALARM_RESULTS: Final = ("entered", "left", "silent", "back", "retired")
+"""The result kinds that start or end an alarm."""
 NOTE_ATTRIBUTE: Final = "condition_note"
 """The name of the attribute that says why an alarm has ended, if the cause is a change of its condition."""
 PLACES: Final = ("cluster", "gateways")

@@ -17,7 +17,14 @@ from actors.services.sinks.alarms import condition_of, effect_of
 from cluster.client import Notification
 from cluster.helpers.timestamps import iso_text
 from cluster.payloads.reading_time import reading_time_s
-from cluster.wire.results import NOTE_ATTRIBUTE, PER_ATTRIBUTE, SCOPE_ATTRIBUTE, SEVERITY_ATTRIBUTE, per_text
+from cluster.wire.results import (
+    ALARM_RESULTS,
+    NOTE_ATTRIBUTE,
+    PER_ATTRIBUTE,
+    SCOPE_ATTRIBUTE,
+    SEVERITY_ATTRIBUTE,
+    per_text,
+)
 
 TEXT_BYTES = 4000
 """Longer messages are truncated, because chat services refuse them or turn them into attachments."""
@@ -36,7 +43,6 @@ NOTICES = {
 
 TimeOf = Callable[[Notification], float]
 
-ALARM_RESULTS = ("entered", "left", "silent", "back", "retired")
 _PLACEHOLDER = re.compile(r"\{\{|\}\}|\{([^{}]+)\}")  # a doubled brace, which stands for a single one, or {NAME}
 
 

@@ -43,6 +43,7 @@ from cluster.messages import (
     StartCondition,
 )
 from cluster.rules.skips import REASONS
+from cluster.users.imitations import Imitations
 from cluster.wire import frames
 from cluster.wire.results import PUBLISHER_PREFIX
 
@@ -106,7 +107,9 @@ class RunningConditions:
         may_publish: Callable[[], bool],
         divisions: Divisions,
         edits: ConditionEdits,
+        imitations: Imitations,
     ) -> None:
+        self._imitations = imitations
         self._edits = edits
         self._is_editing = False
         """Whether the edit of a condition is not in force yet."""
@@ -151,6 +154,7 @@ class RunningConditions:
         if isinstance(message, Definitions):
             self._version = message.version
             self._definitions = self._divisions.definitions = {one.name: one for one in message.definitions}
+            self._imitations.conditions = self._definitions
             self._edits.use_zones(message.definitions)
             self._public_conditions.clear()
             self._public_conditions |= {

@@ -16,6 +16,7 @@ from cluster.connection_point.parts import Parts
 from cluster.helpers import fast_paths
 from cluster.messages import ClientBytes, Run
 from cluster.mqtt.plain_reading import READING_HEADS
+from cluster.wire.results import NAME_ATTRIBUTE
 
 _pack_length = struct.Struct("<I").pack
 
@@ -70,7 +71,7 @@ def accept_reads(reads: Iterable[ClientBytes], parts: Parts, clients: MqttClient
             True,  # is_single_reading
             state.home,
         )
-        if session.permission.leaves_unchanged(attributes):
+        if session.permission.leaves_unchanged(attributes) and NAME_ATTRIBUTE not in attributes:
             taken = (run, _pack_length(size), payload, size)
         else:
             taken = (run, *intake.authorized(session, sequence, _pack_length(size), payload), size)

@@ -11,13 +11,15 @@ import numpy as np
 from cluster.config import Config
 from cluster.connection_point.queue.chunk import Chunk, joined
 from cluster.connection_point.rules import rule_past
-from cluster.connection_point.rules.audience import addressed, without_internal
+from cluster.connection_point.rules.audience import addressed, with_payloads, without_internal
 from cluster.connection_point.rules.runner import NOTHING, RuleRunner
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.replay import NEVER_US, Buffer, Replay
 from cluster.connection_point.state.table import ClientTable
+from cluster.language import decode_normal
+from cluster.users.imitations import Imitations, may_imitate
 from cluster.wire import columns
 from cluster.wire.frames import NotifyPast
 
@@ -34,7 +36,13 @@ class Feeding:
     """Moves notifications from a subscription's buffers into its session."""
 
     def __init__(
-        self, config: Config, table: ClientTable, out: Output, counters: Counters, rule_runner: RuleRunner
+        self,
+        config: Config,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        rule_runner: RuleRunner,
+        imitations: Imitations,
     ) -> None:
         self._config = config
         self._flow = config.flow
@@ -42,6 +50,7 @@ class Feeding:
         self._out = out
         self._counters = counters
         self._rule_runner = rule_runner
+        self._imitations = imitations
 
     @property
     def batch_bytes(self) -> int:
@@ -71,6 +80,8 @@ class Feeding:
         taken = _take(buffer, min(space, budget_us // cost_us + 1), self.batch_bytes)
         chunk = _new_of(replay, taken)
         replay.save(chunk)
+        if may_imitate(chunk.payload):
+            chunk = self._without_imitations(session, replay, chunk)
         if session.guard is not None and len(chunk):
             chunk = session.guard.admitted(chunk)
         if len(chunk):
@@ -79,6 +90,14 @@ class Feeding:
             self._counters["past_read"] += len(chunk) * (not replay.is_live)
             self._deliver(session, replay, chunk)
         return cost_us * len(taken)
+
+    def _without_imitations(self, session: Session, replay: Replay, chunk: Chunk) -> Chunk:
+        """Rename the readings that imitate a condition which was defined after they were stored."""
+        held = session.subscriptions.held.get(replay.number)
+        if held is None or held.normal_form is None:  # the subscription is being closed
+            return chunk
+        form, stored = decode_normal(held.normal_form), self._imitations.stored
+        return with_payloads(chunk, [stored(one, chunk.runs[run][0], form) for run, _, one in chunk.publications()])
 
     def _deliver(self, session: Session, replay: Replay, chunk: Chunk) -> None:
         if replay.number in session.rule_subscriptions:

@@ -53,6 +53,7 @@ from cluster.messages.retained import KeyHolder
 from cluster.mqtt.payloads import PayloadReader
 from cluster.payloads.decoded import READINGS_MAX
 from cluster.rules import summary
+from cluster.users.imitations import Imitations, may_imitate
 from cluster.users.names import owner_of
 from cluster.users.publishing_rights import decode_values
 from cluster.wire import columns, frames
@@ -94,7 +95,9 @@ class PublicationIntake:
         retained: RetainedService,
         forwarder: Forwarder,
         payloads: PayloadReader,
+        imitations: Imitations,
     ) -> None:
+        self._imitations = imitations
         self._payloads = payloads
         self._limits = config.client_limits
         self._flow = config.flow
@@ -216,7 +219,7 @@ class PublicationIntake:
             run = replace(run, split=split) if split and split is not REFUSED else run
         elif has_no_credit:
             lengths, payload = self._refuse_all(session, run, _NOT_SPLIT)
-        elif session.permission.must_check(payload):
+        elif session.permission.must_check(payload) or may_imitate(payload, session.client_id):
             lengths, payload = self.authorized(session, first, lengths, payload)
         if frame.valid_for_ms and self._marks_retained and not publications.is_mqtt:
             lengths, payload = self._with_uplink_marks(session, frame, lengths, payload)
@@ -261,6 +264,7 @@ class PublicationIntake:
             if session.publications.is_mqtt:
                 return REFUSED, *self._refuse_all(session, run, str(error))
             return b"", *self.authorized(session, run.first_sequence, lengths, payload)  # HTTP reports each refusal
+        message = self._imitations.renamed_split(message, session.client_id, session.permission)
         pieces = publications_of(message, self._limits.string_bytes)
         return message, columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces)
 
@@ -344,7 +348,9 @@ class PublicationIntake:
 
     def published(self, session: Session, publication: bytes) -> bytes:
         """Return a publication with the user's role applied to it. Raises NotPermittedError."""
-        return session.permission.published(publication, self._payloads, is_mqtt=session.publications.is_mqtt)
+        permission = session.permission
+        publication = permission.published(publication, self._payloads, is_mqtt=session.publications.is_mqtt)
+        return self._imitations.renamed(publication, session.client_id, permission)
 
     def unpublish_key(self, session: Session, connection: int, request: int, key: str) -> None:
         """Withdraw the retained message stored under `key`, if the user is allowed to. Reply to `connection`."""

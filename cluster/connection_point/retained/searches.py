@@ -4,6 +4,7 @@ Searches share a scan budget in each round, so that a large one does not delay l
 *looks*: one look tests a small filter on one retained message, and takes about 5 µs.
 """
 
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -19,6 +20,7 @@ from cluster.errors import CodecError
 from cluster.language import decode_normal
 from cluster.language.computations import TERM_BYTES
 from cluster.language.inputs import extra_work
+from cluster.language.normal import NormalForm
 from cluster.messages import FindRetained, FoundRetained, RetainedPublication
 from cluster.messages.retained import RetainedSearches
 
@@ -50,6 +52,8 @@ class Searches:
         self._in_flight = in_flight
         self.now_ms = 0
         self.severities: dict[str, str] = {}  # of the named conditions, by publisher
+        self.rename_imitations: Callable[[bytes, str, NormalForm], bytes] = lambda publication, *_: publication
+        """`Imitations.stored`, for the readings that imitate a condition which was defined after they were retained."""
         self._queries: dict[int, tuple[Asker, Initial, int]] = {}  # by request id; the int is the peer's slot
         self._asking: dict[Asker, Initial] = {}  # the local subscriptions whose search has started
         self._running: dict[tuple[int, int], RetainedSearch] = {}  # by (requester's slot, request id)
@@ -172,13 +176,18 @@ class Searches:
             self._peers.send_all([slot], messages[0] if len(messages) == 1 else RetainedSearches(messages))
 
     def _page_of(self, search: RetainedSearch) -> list[RetainedPublication]:
-        # The requester cannot apply this test, because it may not yet know the severity of a new start.
-        severities = self.severities
-        return [
-            one
-            for one in search.found
-            if one.publisher not in severities or not leaves_filter(search.form, one.payload, severities[one.publisher])
-        ]
+        page = []
+        for one in search.found:
+            # The requester cannot apply this test, because it may not yet know the severity of a new start.
+            severity = self.severities.get(one.publisher)
+            if severity is not None and leaves_filter(search.form, one.payload, severity):
+                continue
+            payload = self.rename_imitations(one.payload, one.publisher, search.form)
+            if payload is one.payload:
+                page.append(one)
+            elif payload:
+                page.append(msgspec.structs.replace(one, payload=payload))
+        return page
 
     def _answer(self, requester: int, answer: FoundRetained, found_ms: int) -> None:
         answer = msgspec.structs.replace(answer, waited_ms=self.now_ms - found_ms)

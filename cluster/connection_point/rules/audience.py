@@ -67,7 +67,7 @@ class SummaryAudience:
             else:
                 summary = unpack(payload) if own_report else None
                 pieces.append(summary[1] if summary and summary[0] == own_report else b"")  # (report id, payload)
-        return _with_payloads(chunk, pieces)
+        return with_payloads(chunk, pieces)
 
     def _report_of(self, session: Session) -> str:
         if not session.is_condition or session.durable is None:
@@ -99,10 +99,10 @@ def without_internal(session: Session, chunk: Chunk) -> Chunk:
     if _is_ngsi_server(session) or all(run[0] != SERVER_CLIENT_ID for run in chunk.runs):
         return chunk
     pieces = [_public_part(chunk.runs[run][0], payload) for run, _, payload in chunk.publications()]
-    return _with_payloads(chunk, pieces)
+    return with_payloads(chunk, pieces)
 
 
-def _with_payloads(chunk: Chunk, pieces: list[bytes]) -> Chunk:
+def with_payloads(chunk: Chunk, pieces: list[bytes]) -> Chunk:
     """Replace the publications of a batch. An empty piece removes its notification."""
     chunk = replace(chunk, lengths=columns.pack(UINT32, map(len, pieces)), payload=b"".join(pieces))
     return chunk if all(pieces) else chunk.select(np.flatnonzero(columns.u32(chunk.lengths)))

@@ -1,4 +1,4 @@
-"""Sinks distinguish a gateway's result from a device's imitation after a second hop, whatever either hop hides."""
+"""A broker distinguishes a gateway's result from an imitation after a second hop, whatever either hop hides."""
 
 import pytest
 
@@ -32,3 +32,11 @@ def test_a_second_hop_keeps_results_and_imitations_apart(first, second, route):
         reading = Reading(dict(ALARM), publisher=publisher, computed_by=warm)
         relayed = Reading(forwarded(GATEWAY, first | {"results": ["warm"]}, reading), publisher="site/uplink")
         assert is_forwarded_result(forwarded(route, second, relayed)) == (publisher != "device")
+
+
+def test_a_result_is_attested_although_its_reading_came_from_a_gateway_further_down():
+    warm = tuple(definitions_of(config_from({"conditions": {"warm": RULE}})).values())
+    result = Reading(
+        ALARM | {"edge.time": 1.0, "edge.publisher": "truck"}, publisher="condition/warm", computed_by=warm
+    )
+    assert is_forwarded_result(forwarded(GATEWAY, {"results": ["warm"]}, result))
