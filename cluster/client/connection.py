@@ -514,7 +514,7 @@ class ClientConnection:
         elif isinstance(outcome, Warned):
             self._notices.warned(outcome.number, outcome.warning)
         elif isinstance(outcome, Dropped):
-            self._notices.deleted(outcome.reason, outcome.notifications)
+            self._notices.dropped(outcome)
         elif isinstance(outcome, Opened):
             self.count += 1
             if self._ticket is not None and self._ticket.supervisor is None:

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.protocol import ClientProtocol
-from cluster.wire.frames import SESSION_MOVES
+from cluster.language.queue_policy import BLOCK, DROP_OLDEST
+from cluster.wire.frames import SESSION_MOVES, Dropped
 
 LOG = logging.getLogger("kittiwake")
 FILTERS_NAMED = 3
@@ -15,6 +16,10 @@ REASONS_LOGGED = 16
 FILTER_SHOWN = 100
 MOVE_S = 10.0
 """How long the planned move of a durable session may take before it is logged as an outage."""
+QUEUE_FULL = (
+    "a full queue has dropped its oldest notifications, which `dropped` counts; publishers do not wait for a reader "
+    "that stays away, or whose role may not slow them (limits.stall_ms)"
+)
 
 
 class Notices:
@@ -27,6 +32,7 @@ class Notices:
         self._reasons: set[str] = set()
         self._not_renewed = ""
         self._is_planned = False  # whether the latest outage began with a move of the durable session
+        self._has_logged_full_queue = False
 
     def _is_routine(self) -> bool:
         if not self._is_planned or self._lost_at is None:
@@ -83,6 +89,19 @@ class Notices:
         if sessions > max(self._sessions, 1):
             LOG.warning("%s: %s", self._protocol.client_id, self._protocol.session_change)
         self._sessions = sessions
+
+    def dropped(self, frame: Dropped) -> None:
+        """Warn of the losses that the program has not asked for with a policy."""
+        if frame.reason in ("expired", "deleted"):
+            self.deleted(frame.reason, frame.notifications)
+        elif frame.reason in (DROP_OLDEST, "quota") and not self._has_logged_full_queue:
+            inboxes = (self._protocol.delivery.inbox_of(number) for number, _ in frame.counts)
+            if any(inbox is not None and inbox.policy == BLOCK for inbox in inboxes):
+                self._has_logged_full_queue = True
+                self.queue_full()
+
+    def queue_full(self) -> None:
+        LOG.warning("%s: %s", self._protocol.client_id, QUEUE_FULL)
 
     def deleted(self, cause: str, notifications: int) -> None:
         """Warn that the client's previous durable session has expired or was deleted before it was read."""

@@ -40,9 +40,11 @@ class StoredPolicy(NamedTuple):
     partition: Partition | None = None
     part_buckets: int | None = None
 
-    def shown(self, *, blocks_all: bool) -> str:
-        """Return the text for operators, who see `wakes` separately. `blocks_all` is that of the session."""
+    def shown(self, *, blocks_all: bool, may_block: bool = True) -> str:
+        """Return the policy in effect, for operators, who see `wakes` separately. The arguments are the session's."""
         text = self.text if self.wakes else self.text.removesuffix(PASSIVE)
+        if not may_block:
+            return DROP_OLDEST + text.removeprefix(BLOCK) if self.blocks else text
         return BLOCK if blocks_all and text == DROP_OLDEST else text
 
 

@@ -59,7 +59,9 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     The role's own filters may have an eighth as many, at least 16 and at most 1,024.
     filter_ms_per_s: CPU time per second for parsing new filters. Further subscriptions wait.
     connections: Maximum open connections.
-    stall_ms: How long a subscriber with the `block` policy may block publishers before it is disconnected.
+    stall_ms: How long a subscriber with the `block` policy may block publishers without progress before it is
+    disconnected. With 0 it blocks nobody, and loses its oldest notifications instead. null means `flow.stall_ms` in a
+    role with `receive: all` or `persistent_policy: block`, and no blocking in any other.
     durable_sessions: Maximum durable sessions.
     valid_publications: Maximum publications retained for later subscribers.
     conditions: Maximum conditions and shared rules created by the user, in the whole cluster.
@@ -72,7 +74,7 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     conjunctions: Positive | None = 128
     filter_ms_per_s: Positive | None = 20
     connections: Positive | None = 100_000
-    stall_ms: Annotated[int, Meta(ge=0)] | None = 30_000
+    stall_ms: Annotated[int, Meta(ge=0)] | None = None
     durable_sessions: Annotated[int, Meta(ge=0)] | None = 100_000
     valid_publications: Annotated[int, Meta(ge=0)] | None = 250_000
     conditions: Annotated[int, Meta(ge=0)] | None = 100
@@ -94,7 +96,6 @@ UNLIMITED: Final = Limits(
     conjunctions=None,
     filter_ms_per_s=None,
     connections=None,
-    stall_ms=None,
     durable_sessions=None,
     valid_publications=None,
     conditions=None,

@@ -24,6 +24,9 @@ class _Notices(Notices):
     def not_connected(self, reason: str) -> None:
         pass  # the member warns if this lasts
 
+    def queue_full(self) -> None:
+        pass  # the member warns once for all partitions
+
     def lost(self, reason: str, *, reconnect: bool) -> None:
         LOG.info("%s: connection lost: %s", self._protocol.client_id, reason)  # the client itself warns of an outage
 

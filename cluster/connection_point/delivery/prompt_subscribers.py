@@ -45,7 +45,7 @@ FORWARDER_US = 100_000
 RETURN_MS = 10_000
 """How long after its disconnection a session that has moved is taken to be reconnecting."""
 AMPLE_WINDOW = 100
-"""A smaller window makes delivery much dearer. It counts as tiny in a role whose `stall_ms` is 0."""
+"""A smaller window makes delivery much dearer. It counts as tiny in a role that sets `stall_ms` to 0."""
 PROVEN_US, QUEUED_WINDOWS, QUEUED_MIN = 3 * GRACE_US, 4, 512
 """After this time, a backlog's limit is this many windows. They keep the subscriber busy, and more only add latency."""
 CATCH_UP = 4

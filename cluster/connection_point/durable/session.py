@@ -251,6 +251,11 @@ class DurableSession(SessionQueue):
         is_within_quota = self.unsettled <= config.queue_messages and usage.bytes <= config.queue_bytes
         return is_within_quota and usage.can_carry_all(config.total_bytes)
 
+    def set_may_block(self, may_block: bool) -> None:
+        self.may_block = self.settlement.may_block = may_block
+        if not may_block and self.settlement.reader is Reader.EXPECTED:
+            self.settlement.await_reader(is_expected=False)
+
     @property
     def last(self) -> Position:
         return Position(0 if self.settlement.reader is Reader.AWAY else self.queue.next - 1)
@@ -260,6 +265,8 @@ class DurableSession(SessionQueue):
 
         The result can stay False slightly longer than necessary.
         """
+        if not self.may_block:
+            return True
         if (reader := self.settlement.reader) is not Reader.CONNECTED:
             return reader is Reader.AWAY or not position or not self.queue.is_over_quota
         flow = self.progress.flow

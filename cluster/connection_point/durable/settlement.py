@@ -13,7 +13,7 @@ While the session has a `Reader`, notifications of `block` subscriptions are kep
 session (`queue/outbox.py`). The session's quota limits the notifications that match only `drop_oldest` subscriptions,
 and all notifications while the reader is away. Beyond the quota, the oldest notification that is not in flight or about
 to be sent is dropped, counted, and reported to the client. MQTT cannot request a policy, so the operator chooses
-`block` for a whole persistent session (`blocks_all`).
+`block` for a whole persistent session (`blocks_all`). Unless the session `may_block`, no subscription blocks.
 
 A notification lists the subscriptions that it matches. To *narrow* it is to take some of them off that list, and to
 remove the notification if none is left. That does not count as a loss.
@@ -53,7 +53,7 @@ class Settlement:
 
     __slots__ = (
         "_client_id", "_droppable", "_journal", "_losses", "_progress", "_queue", "_searched_upto", "_subscriptions",
-        "blocks_all", "changed", "max_deliver", "reader", "reports_handed", "waited_ms",
+        "blocks_all", "changed", "max_deliver", "may_block", "reader", "reports_handed", "waited_ms",
     )  # fmt: skip
 
     def __init__(
@@ -74,6 +74,8 @@ class Settlement:
         """Whether the connected client reports which notifications it passes to its application."""
         self.blocks_all = False
         """Whether every subscription counts as `block`, whatever its stored policy. Each login sets it."""
+        self.may_block = True
+        """Whether the user's role lets the session make publishers wait."""
         self.reader = Reader.AWAY
         self.waited_ms = 0
         """How long publishers have waited since the reader's last progress, except on its present connection."""
@@ -187,7 +189,7 @@ class Settlement:
 
     def await_reader(self, *, is_expected: bool) -> None:
         """Set the state of a session without a connection. Only one with a `block` subscription waits for a reader."""
-        is_expected = is_expected and any(self.blocks_all or one.policy.blocks for one in self._subscriptions.values())
+        is_expected = is_expected and any(map(self._is_blocking, self._subscriptions.values()))
         self.reader = Reader.EXPECTED if is_expected else Reader.AWAY
         self._droppable, self._searched_upto = NO_DEQUE, 0
 
@@ -221,9 +223,12 @@ class Settlement:
             return False
         for number in columns.unpack(columns.UINT32, numbers):
             subscription = self._subscriptions.get(number)
-            if subscription is not None and (self.blocks_all or subscription.policy.blocks):
+            if subscription is not None and self._is_blocking(subscription):
                 return True
         return False
+
+    def _is_blocking(self, subscription: HeldSubscription) -> bool:
+        return self.may_block and (self.blocks_all or subscription.policy.blocks)
 
     def trim(self) -> None:
         """Drop the oldest droppable notifications until the session is within its quota."""
@@ -251,7 +256,7 @@ class Settlement:
     def _trim_after(self, position: int) -> None:
         """Drop unprotected notifications behind a blocking one. No publisher waits for them, so they would pile up."""
         queue, entries = self._queue, self._queue.entries
-        if self.blocks_all or all(one.policy.blocks for one in self._subscriptions.values()):
+        if all(map(self._is_blocking, self._subscriptions.values())):
             return
         # Each notification is examined once, because this runs for every batch while the queue is full.
         new = takewhile(self._searched_upto.__lt__, reversed(entries))

@@ -124,7 +124,7 @@ def _filters(session: Session) -> list[dict[str, Any]]:
         {
             "number": number,
             "filter": _cut(held.filter),
-            "policy": held.policy.shown(blocks_all=session.blocks_all),
+            "policy": session.shown_policy(held.policy),
             "wakes": held.policy.wakes,
         }
         for number, held in islice(session.subscription_texts.items(), FILTERS_MAX)

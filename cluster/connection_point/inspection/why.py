@@ -90,7 +90,7 @@ def _subscriber(
     if number in session.subscriptions.held:
         change = session.subscriptions.held[number]
         asked, held = session.subscriptions.asked.get(number), session.subscription_texts.get(number)
-        policy = None if held is None else held.policy.shown(blocks_all=session.blocks_all)
+        policy = None if held is None else session.shown_policy(held.policy)
         wakes = held is None or held.policy.wakes
         subscription: SubscriptionFacts = {
             "id": subscription_id(session.key, number),

@@ -36,6 +36,8 @@ class SessionQueue(ABC):
     is_durable = False
     is_prompt = False
     """Whether the client keeps up, so that a full queue drops nothing (`delivery/prompt_subscribers.py`)."""
+    may_block = True
+    """Whether the policy `block` makes publishers wait. Otherwise it acts as `drop_oldest` (`Permission.may_block`)."""
     had_marks = False
     """Whether its marks have expired, so that retired watermarks may be ahead of it (`silent_publishers.py`)."""
 
@@ -75,6 +77,10 @@ class SessionQueue(ABC):
     @abstractmethod
     def trim(self) -> None:
         """Apply the policies to the notifications that exceed the limit, unless the client `is_prompt`."""
+
+    @abstractmethod
+    def set_may_block(self, may_block: bool) -> None:
+        """Change `may_block`. Once it is False, the queue `admits` the notifications that it has."""
 
     @abstractmethod
     def admits(self, position: Position) -> bool:

@@ -22,6 +22,8 @@ its publisher only if one of them blocks.
 Each drop is counted once under its reason and once for each matching subscription. A latest_per_key notification that
 is dropped because of the limit, rather than replaced, counts as drop_oldest.
 
+Unless the queue `may_block`, block counts as drop_oldest.
+
 While the client `is_prompt`, the queue keeps every notification that is not replaced, and the session does not end.
 
 `settle` applies the policies after `take` has sent everything that the credit allows, so a burst never triggers them
@@ -175,6 +177,11 @@ class MemoryQueue(SessionQueue):
         if number < len(self._strictness):
             self._strictness[number] = strictness
 
+    def set_may_block(self, may_block: bool) -> None:
+        self.may_block = may_block
+        if self._queue:
+            self._queue_again(lambda chunk: chunk)
+
     # Queue --------------------------------------------------------------------------------------------------------
 
     def push(self, chunk: Chunk) -> Position:
@@ -205,7 +212,8 @@ class MemoryQueue(SessionQueue):
         Their bursts arrive in several batches, so the allowance grows until it covers `most` results. A client whose
         subscriptions all block needs no allowance, because its full queue slows the rule down.
         """
-        if not self._only_block and (self._bursts or {}).get(_PUBLISHED, (0, 0))[0] < most:
+        can_drop = not (self._only_block and self.may_block)
+        if can_drop and (self._bursts or {}).get(_PUBLISHED, (0, 0))[0] < most:
             self._raise_limits(_PUBLISHED, len(chunk), chunk.size)
 
     def half_fits(self, messages: int, size: int) -> bool:
@@ -318,6 +326,8 @@ class MemoryQueue(SessionQueue):
 
     def _arrive(self, entry: _QueuedStretch, conflating: bool) -> None:
         """Queue or drop an entry according to its policy."""
+        if entry.strictness == _BLOCK and not self.may_block:
+            entry.strictness = _OLDEST
         if entry.strictness == _NEWEST and not self.is_prompt:
             fitting = self._fitting_in(entry.chunk)
             if fitting is None:

@@ -113,6 +113,11 @@ class ReceivePermissions:
         """Apply a permission to a session, and schedule the update of its subscriptions if necessary."""
         subscriptions = session.subscriptions
         session.permission = permission
+        # A condition's queue is read by the broker itself, so its user cannot make it slow.
+        if (may_block := permission.may_block or session.is_condition) != session.queue.may_block:
+            session.queue.set_may_block(may_block)
+            if session.holds:
+                self._table.touched[session.key & SESSION_MASK] = session
         self._charge_filters_to(session, permission.user)
         if subscriptions.held.account is not None:
             subscriptions.held.account.limits = permission.limits

@@ -808,6 +808,7 @@ def test_a_conversation_in_any_cut() -> None:
             request,
             offer,
             Arrived({inbox}),
+            Dropped("drop_oldest", 1, [(0, 1)]),
             Ended("shutdown", "until later", reconnect=True),
         ]
         assert len(inbox.queue) == 2

@@ -141,9 +141,10 @@ def test_what_an_earlier_program_has_left_waits_on_disk(caplog: pytest.LogCaptur
                 assert lab.dropped == {"quota": 1500}
 
     run(main())
-    (told,) = caplog.messages
+    told, lost = caplog.messages
     assert told.startswith("lab: nobody reads subscription 0 (n >= 0); ")
     assert "held='close'" in told
+    assert lost.startswith("lab: a full queue has dropped its oldest notifications")
 
 
 def test_a_stream_of_a_durable_session_comes_again_when_it_is_read() -> None:

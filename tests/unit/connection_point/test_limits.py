@@ -98,7 +98,7 @@ def test_a_full_store_is_a_fault_only_if_its_own_limit_refuses(keys, role_limit,
     assert (f"{REFUSING_GAUGE}valid.publications:" in gauges) == is_fault
 
 
-def test_who_may_hold_up_nobody_is_sent_off_when_it_does() -> None:
+def test_who_may_hold_up_nobody_loses_its_oldest_notifications() -> None:
     edge = edge_for(stall_ms=0)
     connection = enter(edge)
     edge.subscribe(connection, 1)
@@ -107,9 +107,7 @@ def test_who_may_hold_up_nobody_is_sent_off_when_it_does() -> None:
     for begin in range(0, 3 * queue, queue):
         edge.deliver(*((begin + step, begin + step + 1, [(session, [1])]) for step in range(queue)))
         edge.drain()
-    waited_ms = 0
-    while connection not in edge.closed:
-        edge.pass_ms(50)
-        waited_ms += 50
-    assert waited_ms <= 100
-    assert edge.bye(connection).code == "slow"
+    edge.pass_ms(1000)
+    assert connection not in edge.closed
+    assert edge.machine.gauges()["dropped"] > 0
+    assert not any(one.holds for one in edge.machine.parts.table.sessions.values())

@@ -20,8 +20,8 @@ def site_with(policy="block", *, users=False):
     return Site(users=users, mqtt=mqtt, flow=flow, durable=Durable(queue_messages=QUOTA))
 
 
-def set_role(site, **keys):
-    roles = ROLES | {"operator": Role({}, "all", "all", **keys)}
+def set_role(site, receive="all", **keys):
+    roles = ROLES | {"operator": Role({}, "all", receive, **keys)}
     text = document.encode(UsersDocument(roles, {name: User(name, SECRETS) for name in roles}))
     site.assembly.request(OperatorRequest("users", msgspec.json.encode({"document": text})))
     site.wait(1)
@@ -92,6 +92,27 @@ def test_a_stalled_subscriber_is_disconnected_at_the_stall_limit(role_s, slot):
     site.wait(7)
     assert not sensor.publish()
     assert any("nothing consumed for" in line for line in site.log)
+
+
+@pytest.mark.parametrize("topic", ["t", "$share/group/t"])
+@pytest.mark.parametrize("keys", [{}, {"persistent_policy": "block"}, {"limits": Limits(stall_ms=30_000)}])
+def test_a_restricted_subscriber_blocks_only_if_its_own_role_allows_it(keys, topic):
+    site = site_with(users=True)
+    set_role(site, 'topic == "t"', **keys)
+    backend(site, topic)
+    assert Sensor(site).publish() == bool(keys)
+
+
+@pytest.mark.parametrize("is_connected", [True, False])
+def test_restricting_a_role_releases_the_publishers(is_connected):
+    site = site_with(users=True)
+    device, sensor = backend(site), Sensor(site)
+    if not is_connected:
+        device.drop()
+    assert sensor.publish()
+    set_role(site, limits=Limits(stall_ms=0))
+    assert not sensor.publish()
+    assert not any("nothing consumed for" in line for line in site.log)
 
 
 @pytest.mark.parametrize(("of_broker", "of_role"), [("drop_oldest", "block"), ("block", "drop_oldest")])
