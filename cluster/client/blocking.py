@@ -212,7 +212,7 @@ class BlockingClient:
         """The filters, by id, of durable subscriptions that an earlier program left open; see `Client.held`."""
         return self._client.held
 
-    def take_up(self, id: int, *, keep: bool = False) -> BlockingSubscription:
+    def take_up(self, id: int, *, keep: bool | None = None) -> BlockingSubscription:
         """Resume a durable subscription that an earlier program left open (see `held`); see `Client.take_up`."""
         return BlockingSubscription(self._thread, self._thread.run(self._client.take_up(id, keep=keep)))
 
@@ -341,7 +341,7 @@ class BlockingClient:
         policy: Policy = "block",
         initial: Initial = "none",
         wakes: bool = True,
-        keep: bool = False,
+        keep: bool | None = None,
         **rule: Any,
     ) -> BlockingSubscription:
         """Open a subscription; see `Client.subscribe`."""
@@ -413,7 +413,7 @@ class BlockingClient:
         policy: Policy = "block",
         initial: Initial = "none",
         wakes: bool = True,
-        keep: bool = False,
+        keep: bool | None = None,
     ) -> BlockingSubscriptionGroup:
         """Open several subscriptions that share one stream; see `Client.subscribe_many`."""
         group = self._thread.run(
@@ -538,6 +538,8 @@ class BlockingStream[StreamT: Stream]:
 
     def _fetch(self, limit: int, timeout_s: Duration | None) -> bool:
         """Wait until `_taken` has a notification for the reader. Return False at the end of the stream."""
+        if self._stream._is_cut_off:
+            return False
         if self._taken and not self._channel.stopped:
             return True
         seconds = None if timeout_s is None else seconds_of(timeout_s, "timeout_s")

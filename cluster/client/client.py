@@ -114,7 +114,7 @@ def connect(
             and broker crashes. Requires `client_id`. `Client.held` lists an earlier program's subscriptions, and
             `subscribe` with the same filter and policy resumes one.
         expires: How long a disconnected durable session is kept: seconds, a string such as "1h", or a timedelta. None
-            keeps an existing session's value, or uses the broker's default (one hour). The timer starts again when the
+            keeps an existing session's value, or uses the broker's default (30 days). The timer starts again when the
             session's connection point restarts.
         max_deliver: Unacknowledged deliveries after which a notification goes to the broker's dead-letter file. None
             keeps an existing session's value, or uses the broker's default (20).

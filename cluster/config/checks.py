@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from cluster.config.listeners import ListeningPort
 from cluster.config.pipeline import pipeline_errors
 from cluster.config.ports import MAIN_PORTS, port_collisions
-from cluster.config.sections import MAX_SLOTS, Config
+from cluster.config.sections import MAX_SLOTS, SESSION_EXPIRES_S, Config
 from cluster.config.sinks import SINKS_MAX, sink_errors
 from cluster.errors import FilterError, RefusedError
 from cluster.helpers.loopback import is_loopback
@@ -122,7 +122,7 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
     yield from _wrong_network(config, guarded)
     if config.flow.publish_floor_bytes > config.flow.publish_window_bytes:
         yield ("flow.publish_floor_bytes", "above flow.publish_window_bytes")
-    if config.durable.expires_s > config.durable.expires_s_max:
+    if config.durable.expires_s != SESSION_EXPIRES_S and config.durable.expires_s > config.durable.expires_s_max:
         yield ("durable.expires_s", "above durable.expires_s_max")
     yield from _wrong_output(config)
     if config.timing.role_lost_ms < 2 * config.timing.role_heartbeat_ms:

@@ -18,8 +18,6 @@ PARTITIONS_MAX: Final = 48
 PER_PUBLISHER: Final = "publisher()"
 KEY_CHARACTERS: Final = 1024
 FILTER_CHARACTERS: Final = 200
-EXPIRES_S: Final = 30 * 86_400
-"""The default expiry of a durable group, within `durable.expires_s` and `durable.expires_s_max`."""
 LEASE_MS: Final = 10_000
 """How long a member may use its partitions after it has sent a heartbeat that was answered."""
 

@@ -159,6 +159,7 @@ def formats():
     # Earlier releases ignore the last fields of a session's and the coordinator's state, so each is a format too.
     last = SavedState.__struct_fields__.index("retries")
     state, retries = re.split(rf"\n(?=  {last}\?)", describe_types(state=SavedState)[0])
+    retries, default_expiry = retries.rsplit("\n", 1)
     state, drop_totals, shared_matches, expects_reader, blocks_all = state.rsplit("\n", 4)
     sessions += [state, *describe_types(notification=StoredNotification, filter=NormalForm, rule=RuleStatus)]
     sessions += describe_types(birth=SavedBirth, cut=DivisionCut)
@@ -193,6 +194,7 @@ def formats():
         Format("expected-readers", 1, [expects_reader.strip()]),
         Format("blocking-sessions", 1, [blocks_all.strip(), role_policy.strip()]),
         Format("refusal-delays", 1, [retries.strip()]),
+        Format("default-expiry", 1, [default_expiry.strip()]),
         Format("share-within", 1, [share_within.strip()]),
         Format("deleted-sessions", 1, [deleted_sessions.strip()]),
         Format("map-quantities", 1, [map_quantities.strip()]),

@@ -43,7 +43,7 @@ def convert_limits(options: list[Line], listeners: list[Listener], report: Repor
             sections["mqtt"]["in_flight_messages"] = _in_flight(line, report)
         elif key == "persistent_client_expiration":
             seconds = _seconds(line)
-            sections["durable"] |= {"expires_s_max": seconds, "expires_s": min(seconds, 3600)}
+            sections["durable"] |= {"expires_s_max": seconds}
         elif NOT_NEEDED.fullmatch(key):
             report.add("not needed", line, key)
         elif re.fullmatch(r"[\w.]{1,64}", key):

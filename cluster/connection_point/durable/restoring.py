@@ -19,7 +19,7 @@ def restore_session(
     state = decode_state(saved.state)
     session = DurableSession(saved.session, state.client_id, journal, usage, config, flow, frame_bytes)
     session.instance = state.instance
-    session.expires_s = state.expires_s
+    session.expires_s = state.expiry_under(config.default_expires_s)
     session.settlement.max_deliver = state.max_deliver
     session.name = state.name or saved.session
     session.usage.is_owned, session.identity, session.receives = state.owned, state.identity, state.receives

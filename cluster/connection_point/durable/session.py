@@ -39,7 +39,7 @@ from cluster.language.tree import Scalar
 from cluster.mqtt.subscribing import FETCHER_BIT
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
-from cluster.wire import columns, groups
+from cluster.wire import columns
 from cluster.wire.columns import Column
 from cluster.wire.frames import Dropped
 from cluster.wire.mqtt_state import MqttState
@@ -98,7 +98,7 @@ class DurableSession(SessionQueue):
         self.mqtt: MqttState | None = None
         """The packet identifiers and will message, if an MQTT client has used the session."""
         self.instance = 0  # of the client that connected last
-        self.expires_s = config.expires_s
+        self.expires_s = config.default_expires_s
         self._config = config
         self.subscriptions: dict[int, HeldSubscription] = {}
         self.context: dict[str, Scalar] = {}
@@ -390,7 +390,7 @@ class DurableSession(SessionQueue):
     ) -> None:
         """Start a connection. Once it is recorded on disk, all unacknowledged notifications are sent.
 
-        A value of 0 for `expires_s` or `max_deliver` keeps the session's current setting, or a group's default.
+        A value of 0 for `expires_s` or `max_deliver` keeps the session's current setting.
         """
         assert not self.is_connected, f"{self.client_id} is connected"
         assert window > 0, "a window of nothing"
@@ -398,8 +398,6 @@ class DurableSession(SessionQueue):
             self.losses.reported = NO_DICT
             self.resume_all()  # a new client instance sets subscriptions aside itself, if it supports that
         self.instance = instance
-        if not expires_s and self.expires_s == self._config.expires_s and groups.group_of(self.client_id):
-            expires_s = max(self.expires_s, min(groups.EXPIRES_S, self._config.expires_s_max))
         self.expires_s = expires_s or self.expires_s
         self.settlement.max_deliver = max_deliver or self.settlement.max_deliver
         self.settlement.reports_handed = reports_handed
@@ -551,6 +549,7 @@ class DurableSession(SessionQueue):
             expects_reader=self.settlement.reader is Reader.EXPECTED,
             blocks_all=self.settlement.blocks_all,
             retries=self.progress.retries,
+            default_expires_s=self._config.default_expires_s,
         )
 
     def on_disk(self, receipt: Any) -> None:

@@ -51,6 +51,12 @@ class SavedState(msgspec.Struct, array_like=True):
     expects_reader: bool = False  # whether the state is `Reader.EXPECTED`
     blocks_all: bool = False  # `Settlement.blocks_all`
     retries: dict[int, Retry] = {}  # the delays of refused notifications, by queue position
+    default_expires_s: int = 3600  # the broker's default for `expires_s`; the releases that did not save it had an hour
+
+    def expiry_under(self, default_s: int) -> int:
+        """Return the session's `expires_s`. An SDK session that has the default follows it when it is raised."""
+        has_default = self.mqtt is None and self.expires_s == self.default_expires_s
+        return max(self.expires_s, default_s) if has_default else self.expires_s
 
     @property
     def recent_digests(self) -> bytes | None:

@@ -1,4 +1,4 @@
-"""An exception that ends a stream's `with` block keeps a durable subscription and its queue."""
+"""Leaving a stream's `with` block, also by an exception, keeps a durable subscription and its queue."""
 
 import asyncio
 import contextlib
@@ -185,13 +185,86 @@ async def test_workers_that_fail_at_random_lose_nothing(seed):
         assert not any(wanted)
 
 
+@pytest.mark.parametrize("opening", ["subscribe", "subscribe_many", "take_up"])
 @simulated
-async def test_an_orderly_close_unsubscribes_and_warns_of_unread_notifications(caplog):
+async def test_a_break_keeps_the_queue(opening, caplog):
+    async with LocalCluster() as local:
+        async with durable(local) as client:
+            await client.subscribe("n >= 0")
+        await publish(local, 100)
+        argument = {"subscribe": "n >= 0", "subscribe_many": ["n >= 0"], "take_up": 0}[opening]
+        async with durable(local) as client, getattr(client, opening)(argument) as stream:
+            async for one in stream:
+                if one.attributes["n"] == 9:
+                    break
+        async with durable(local) as client:
+            assert client.held == {0: "n >= 0"}
+            assert await numbers(await client.subscribe("n >= 0"), 91) == list(range(9, 100))
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize("closes", ["never", "in the block", "after the block"])
+def test_only_an_explicit_close_deletes_a_blocking_clients_queue(closes):
+    with blocking_program() as program:
+        with program.connect(durable=True) as client:
+            with client.subscribe("n >= 0") as stream:
+                program.run(program.publish(100))
+                assert [stream.get().attributes["n"] for _ in range(10)] == list(range(10))
+                if closes == "in the block":
+                    stream.close()
+            if closes == "after the block":
+                stream.close()
+        with program.connect(durable=True) as client:
+            assert client.held == ({0: "n >= 0"} if closes == "never" else {})
+            if client.held:
+                stream = client.subscribe("n >= 0")
+                assert [stream.get(timeout_s=1).attributes["n"] for _ in range(91)] == list(range(9, 100))
+
+
+@simulated
+async def test_a_late_close_spares_a_subscription_that_was_resumed_meanwhile():
+    async with LocalCluster() as local, durable(local) as client:
+        async with client.subscribe("n >= 0") as first:
+            await publish(local, 3)
+        async with client.subscribe("n >= 0"):
+            await first.close()
+        await first.close()
+        assert await numbers(await client.subscribe("n >= 0"), 3) == [0, 1, 2]
+
+
+def test_closing_a_blocking_client_ends_its_durable_loop():
+    with blocking_program() as program:
+        got = []
+        with program.connect(durable=True) as client:
+            stream = client.subscribe("n >= 0")
+            program.run(program.publish(400))
+            for one in stream:
+                got.append(one.attributes["n"])
+                if len(got) == 10:
+                    client.close()  # as a signal handler does, in the loop's own thread
+        assert got == list(range(10))
+        with program.connect(durable=True) as client:
+            assert client.subscribe("n >= 0").get(timeout_s=1).attributes["n"] == 9
+
+
+@pytest.mark.parametrize("options", [{}, {"group": "g", "per": "k", "partitions": 1}], ids=["session", "group"])
+@simulated
+async def test_closing_a_client_ends_its_durable_loop(options):
+    async with LocalCluster() as local, durable(local) as client:
+        stream = await client.subscribe("n >= 0", **options)
+        await publish(local, 200)
+        assert await numbers(stream, 10) == list(range(10))
+        await client.close()
+        assert [one async for one in stream] == []
+
+
+@simulated
+async def test_without_keep_the_block_unsubscribes_and_warns_of_unread_notifications(caplog):
     async with LocalCluster() as local:
         async with (
             durable(local) as client,
-            await client.subscribe("n < 0"),
-            await client.subscribe("n >= 0") as stream,
+            await client.subscribe("n < 0", keep=False),
+            await client.subscribe("n >= 0", keep=False) as stream,
         ):
             await publish(local, 100)
             await take(stream, 4)
