@@ -76,7 +76,7 @@ async def test_the_sdk_is_told_of_missing_payloads_but_an_alarm_needs_none(tmp_p
         assert rows.dropped["incomplete"] == 1
         own = await client.subscribe("exists n", since="1h", before="now")
         assert [one.attributes async for one in own] == [{"n": 1}, {"n": 2, "topic": "cam/2"}, {"n": 3}]
-        alarms = await client.subscribe("exists temp", when="temp > 8", since="1h", before="now")
+        alarms = await client.subscribe("exists temp", when="temp > 8", per="topic", since="1h", before="now")
         assert [one.what async for one in alarms] == ["entered"]
 
 
