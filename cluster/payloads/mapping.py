@@ -6,7 +6,6 @@ This implements a payload rule's `attributes`, `numbers` and `timezone`. `positi
 import re
 import zoneinfo
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import UTC, tzinfo
 from typing import Any, Final
 
 from cluster.errors import ConfigError
@@ -104,7 +103,7 @@ def values_at(path: str, levels: Mapping[str, str], document: Any, found: dict[s
     return [levels.get(path), None if own is None else value_at(own, path), value_at(document, path), found.get(path)]
 
 
-def _seconds(value: Any, zone: tzinfo | None = UTC) -> float | None:
+def _seconds(value: Any, zone: zoneinfo.ZoneInfo | None) -> float | None:
     if type(value) not in (str, int, float) or (type(value) is int and abs(value) >= 2**64):
         return None
     time_s = unambiguous_seconds_at(value, zone)
@@ -139,7 +138,7 @@ def envelope_times(document: dict[Any, Any]) -> Iterator[tuple[str, str, Any]]:
         if type(document.get(key)) in (str, int, float):
             if key != "time":
                 yield key, key, document[key]
-            if _seconds(document[key]) is not None:  # not an uptime
+            if _seconds(document[key], zoneinfo.ZoneInfo("UTC")) is not None:  # not an uptime
                 yield "time", key, document[key]
 
 
