@@ -157,7 +157,8 @@ class DefinitionList:
         account = CostAccount(self.config.client_limits)
         for one in own.values():
             account.count(one, 1)
-        if refusal := account.refusal([(own.get(wanted.name, FREE), cost)], "conditions and shared rules"):
+        changes, is_restricted = [(own.get(wanted.name, FREE), cost)], wanted.receives != UNRESTRICTED
+        if refusal := account.refusal(changes, "conditions and shared rules", is_restricted=is_restricted):
             raise RefusedError(refusal[0], code="too_many", limit=refusal[1])
 
     def configure(self) -> None:

@@ -1,7 +1,6 @@
 """Collects the facts for the health verdict (`cluster/health/`) from the slices, sinks, pipeline and uplink."""
 
 import math
-from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
@@ -22,8 +21,6 @@ from cluster.coordinator.waits import WaitWatch
 from cluster.health.verdict import (
     FILE_GAUGE,
     LOSSES,
-    RULE_COST,
-    RULE_COST_ADVICE,
     STALLED_GAUGE,
     Fault,
     Flow,
@@ -35,7 +32,6 @@ from cluster.health.verdict import (
     start_faults,
 )
 from cluster.messages import CONNECTION_POINT, Peer
-from cluster.rules.cost import CostAccount, cost_of_text
 
 
 class HealthWatch:
@@ -63,8 +59,6 @@ class HealthWatch:
         self._gate = gate
         self._lost_ms: dict[str, int] = {}
         """When each counter of LOSSES last rose."""
-        self._costly: tuple[int, list[str]] = -1, []
-        """A version of the conditions, and the users whose conditions then cost more than is advised."""
         self._dead_letters = 0
         """How many of the dead letters since this coordinator started have not been resent."""
         self._resent_ms: int | None = None
@@ -143,18 +137,6 @@ class HealthWatch:
             for name, one in sorted(self._shared.stored.conditions.items())
             if one.state == "paused" and of_tenants == (one.receives != UNRESTRICTED)
         ]
-
-    def costly_conditions(self) -> list[Fault]:
-        """Warn of each user whose conditions and shared rules cost more than is advised."""
-        stored = self._shared.stored
-        if self._costly[0] != stored.conditions_version:
-            accounts = defaultdict[str, CostAccount](lambda: CostAccount(self._config.client_limits))
-            for one in stored.conditions.values():
-                accounts[one.user].count(cost_of_text(one.filter, one.rule), 1)
-            self._costly = stored.conditions_version, [user for user, one in accounts.items() if one.excess_percent]
-        owners = [f" of user {user!r}" if user else "" for user in self._costly[1]]
-        text = f"{RULE_COST} is reached by the conditions and shared rules"
-        return [Fault("broker", RULE_COST, "problem", text + owner, RULE_COST_ADVICE) for owner in owners]
 
     def count_unusable_files(self) -> int:
         keys = {key for one in self._shared.records.values() for key in one.counters if key.startswith(FILE_GAUGE)}

@@ -73,13 +73,7 @@ MEMORY_ADVICE = "add memory, or lower durable.total_bytes, durable.session_bytes
 OPEN_FILES = "the open-file limit"
 """Takes the place of the setting `client_limits.connections` where it allows fewer connections."""
 OPEN_FILES_ADVICE = "raise the hard limit (`ulimit -Hn`, or LimitNOFILE with systemd), and restart the broker"
-RULE_COST = "the advised cost of rules and text searches"
-"""Takes the place of the setting `client_limits.worst_case_steps` while that is null."""
-RULE_COST_ADVICE = (
-    "long lists and strings can slow the broker; let each rule's filter select its own readings, or set "
-    "client_limits.worst_case_steps to the cost that you accept"
-)
-_SYSTEM_ADVICE = {OPEN_FILES: OPEN_FILES_ADVICE, MEMORY: MEMORY_ADVICE, RULE_COST: RULE_COST_ADVICE}
+_SYSTEM_ADVICE = {OPEN_FILES: OPEN_FILES_ADVICE, MEMORY: MEMORY_ADVICE}
 OF_CLIENT = "client "  # how a `LimitUse.subject` that is a client begins
 PUSH_SINK = "web.push"
 """The name under which Web Push is listed among the sinks, whose own names have no dot."""

@@ -5,7 +5,7 @@ count with their greatest length, because a publisher chooses it. A limit on the
 a running alarm when a long reading arrives. There are two sums:
 
     computed_steps      the computations of filters (`language/computations.py`), which matchers share
-    worst_case_steps    the searches of strings in those computations, and all that rules evaluate
+    worst_case_steps    the searches of strings in those computations, and the rules with all that they evaluate
 
 A rule runs only for the publications that match its filter. Filters that *select* different values of the same
 attributes, such as `device == "a"` and `device == "b"`, never match together, so only the dearest selection counts.
@@ -36,10 +36,10 @@ from cluster.rules.parser import parse_rule
 
 BYTES_PER_STEP = 128
 """How much of a string is searched or converted in the time of one step."""
-FREE_RULE_STEPS = 64
-"""What a rule may evaluate without a charge. Delivering the reading to a subscription costs about as much."""
-ADVISED_STEPS = 50_000
-"""Without `worst_case_steps`, the cost above which the verdict warns."""
+RULE_STEPS_MIN = 64
+"""The cost of any rule, however simple: passing it a reading, and finding the state of the reading's key."""
+RESTRICTED_STEPS = 50_000
+"""The default of `worst_case_steps` for a user whose role restricts what it receives. Other users have no limit."""
 _UNKNOWN_PATTERN_PASSES = 4  # for a pattern that comes from a `$name`
 _SELECTIONS_MAX = 16
 _SELECTING_TESTS_MAX = 4  # each can double the conjunctions
@@ -113,11 +113,11 @@ def _normalised(node: tree.Tree) -> NormalForm:
 
 
 def _rule_cost(rule: ParsedRule | None) -> tuple[int, int]:
-    if rule is None:
+    if rule is None or rule.rule == "lifetime":
         return 0, 0
     nodes = rule.expressions
-    free = FREE_RULE_STEPS + 4 * sum(isinstance(one, Distance) for one in walk(*nodes))  # plain operands cost nothing
-    return max(sum(map(steps_of_node, nodes)) - free, 0), sum(map(_passes, nodes))
+    free = 4 * sum(isinstance(one, Distance) for one in walk(*nodes))  # plain operands cost nothing
+    return max(sum(map(steps_of_node, nodes)) - free, RULE_STEPS_MIN), sum(map(_passes, nodes))
 
 
 def _passes(node: Node) -> int:
@@ -169,6 +169,30 @@ def _selection(atoms: Iterable[AnyAtom]) -> Selection:
     return places, tuple(map(values.get, places))
 
 
+class _SelectedRules:
+    """The steps of the rules whose filters require values at the same places. A reading runs those of one value."""
+
+    def __init__(self) -> None:
+        self._steps: dict[Hashable, int] = {}  # by value
+        self._totals: Counter[int] = Counter()  # how many values have each total; a fleet has few distinct ones
+
+    def __bool__(self) -> bool:
+        return bool(self._steps)
+
+    @property
+    def dearest(self) -> int:
+        return max(self._totals)
+
+    def add(self, values: Hashable, steps: int) -> None:
+        if before := self._steps.pop(values, 0):
+            self._totals[before] -= 1
+            if not self._totals[before]:
+                del self._totals[before]
+        if total := before + steps:
+            self._steps[values] = total
+            self._totals[total] += 1
+
+
 class CostAccount:
     """The total cost of one user's subscriptions, or of one user's conditions."""
 
@@ -177,7 +201,7 @@ class CostAccount:
         self._pass_steps = -(-limits.string_bytes // BYTES_PER_STEP)
         self._uses: Counter[Hashable] = Counter()  # of each computation and search
         self._computed = self._searched = 0
-        self._rules: dict[Hashable, Counter[Hashable]] = {}  # their steps, by the two parts of a Selection
+        self._rules: dict[Hashable, _SelectedRules] = {}  # by the places of a Selection
 
     def count(self, cost: Cost, change: int) -> None:
         """Add (+1) or remove (-1) a cost."""
@@ -185,10 +209,8 @@ class CostAccount:
         self._searched += sum(count * self._use(key, change) for key, count in cost.searches.items())
         steps = cost.rule_steps + cost.rule_passes * self._pass_steps
         for places, values in cost.selections:
-            selected = self._rules.setdefault(places, Counter())
-            selected[values] += change * steps
-            if not selected[values]:
-                del selected[values]
+            selected = self._rules.setdefault(places, _SelectedRules())
+            selected.add(values, change * steps)
             if not selected:
                 del self._rules[places]
 
@@ -200,19 +222,13 @@ class CostAccount:
         return bool(before + change) - bool(before)
 
     def _totals(self) -> tuple[int, int]:
-        rules = sum(max(selected.values()) for selected in self._rules.values())
+        rules = sum(selected.dearest for selected in self._rules.values())
         return self._computed, self._searched * self._pass_steps + rules
 
-    @property
-    def excess_percent(self) -> int:
-        """The worst case as a percentage of ADVISED_STEPS if it exceeds them and no limit is set, and otherwise 0."""
-        worst = self._totals()[1] if self._limits.worst_case_steps is None else 0
-        return 100 * worst // ADVISED_STEPS if worst > ADVISED_STEPS else 0
-
-    def refusal(self, changes: list[tuple[Cost, Cost]], subject: str) -> tuple[str, int] | None:
+    def refusal(self, changes: list[tuple[Cost, Cost]], subject: str, *, is_restricted: bool) -> tuple[str, int] | None:
         """Return why replacing these costs, each given as (former, new), exceeds a limit, and that limit; or None.
 
-        A change that adds nothing is always accepted.
+        A change that adds nothing is always accepted. `is_restricted` is whether the user receives less than all.
         """
         if all(new is FREE for _, new in changes):
             return None
@@ -226,7 +242,10 @@ class CostAccount:
                 f"client_limits.computed_steps is {limit:,}: remove some, raise the limit, or share an expression by "
                 "writing a - b > 2 instead of a > b + 2"
             ), limit
-        if (most := self._limits.worst_case_steps) is not None and worst > max(worst_before, limit := most):
+        most = self._limits.worst_case_steps
+        if most is None and is_restricted:
+            most = RESTRICTED_STEPS
+        if most is not None and worst > max(worst_before, limit := most):
             return (
                 f"the rules and text searches of this user's {subject} would take {worst:,} steps for the longest "
                 f"lists and strings, but client_limits.worst_case_steps is {limit:,}: remove some, raise the limit, or "

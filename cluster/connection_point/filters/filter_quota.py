@@ -28,6 +28,8 @@ class FilterAccount:
     """Whether a filter was rejected and no space has been freed since."""
     limits: Limits = UNLIMITED
     """The quotas of the user's role."""
+    is_restricted: bool = False
+    """Whether that role restricts what the user receives."""
 
 
 class FilterQuotas:
@@ -102,7 +104,7 @@ class HeldFilters(dict[int, SubscriptionChange]):
                 f"this user's filters take {account.size:,} bytes and this needs {growth:,} more, but the role's "
                 f"limits.filter_bytes is {limit:,}: close subscriptions or durable sessions, or raise the limit"
             ), limit
-        return account.costs.refusal(changes, "subscriptions")
+        return account.costs.refusal(changes, "subscriptions", is_restricted=account.is_restricted)
 
     def fits_twice(self, limit: int | None) -> bool:
         """Return whether the quotas allow a second session with the same filters and rules."""

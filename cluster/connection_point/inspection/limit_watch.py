@@ -20,7 +20,6 @@ from cluster.health.verdict import (
     QUOTA_LIMIT_GAUGE,
     QUOTA_USED_GAUGE,
     RECENT_S,
-    RULE_COST,
     LimitUse,
 )
 from cluster.messages import Log
@@ -47,7 +46,6 @@ class LimitWatch:
         self._unchecked_users: list[str] = []
         """The users whose quotas the current pass has yet to check, last first."""
         self._reported_users: list[str] = []  # the users in the last report, who are checked every time
-        self._costliest_user = ""  # likewise; "" stands for the clients without a user
         self.memory_fill: Callable[[], float] = lambda: 0.0
         """Returns the used fraction of the machine's or container's memory. The shell sets it."""
         self._memory, self._memory_due_ms = 0.0, 0  # the last result of `memory_fill`, and when to call it again
@@ -65,7 +63,7 @@ class LimitWatch:
         } | self._quota_gauges(users)
         if self._parts.connections.possible:
             self.gauges["connections_possible"] = self._parts.connections.possible
-        self._warn([*uses, self._highest_cost(users)], now_ms)
+        self._warn(uses, now_ms)
 
     def _warn(self, uses: list[LimitUse], now_ms: int) -> None:
         """Report the worst use of each kind of limit that is nearly reached, in the gauges and in the log."""
@@ -88,13 +86,6 @@ class LimitWatch:
         users = list(dict.fromkeys(self._reported_users + waiting[-USERS_PER_CHECK:]))
         del waiting[-USERS_PER_CHECK:]
         return users
-
-    def _highest_cost(self, users: list[str]) -> LimitUse:
-        quotas = self._parts.receive_permissions.filter_quotas
-        known = [one for one in (self._costliest_user, *users) if one in quotas.accounts]
-        percent, user = max((quotas.account(one).costs.excess_percent, one) for one in ("", *known))
-        self._costliest_user = user
-        return LimitUse(RULE_COST, f"user {user!r}" if user else "the clients without a user", percent)
 
     def _quota_gauges(self, users: list[str]) -> dict[str, int]:
         """Return the fullest quotas, from 1 % on."""

@@ -121,6 +121,7 @@ class ReceivePermissions:
         self._charge_filters_to(session, permission.user)
         if subscriptions.held.account is not None:
             subscriptions.held.account.limits = permission.limits
+            subscriptions.held.account.is_restricted = not permission.unrestricted_receive
         if permission.user:
             session.queue.mark_owned(permission.identity)
         former, subscriptions.permission = subscriptions.permission, permission

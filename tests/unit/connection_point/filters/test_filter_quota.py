@@ -22,6 +22,11 @@ def users(limit=1000):
     return {"roles": {"r": role}, "users": {"ana": {"role": "r"}, "bo": {"role": "r"}}}
 
 
+def customers(receive):
+    role = {"receive": receive, "define": "own", "limits": {"filter_ms_per_s": None}}
+    return {"roles": {"r": role}, "users": {"ana": {"role": "r"}}}
+
+
 def connect(cluster, client_id, **options):
     return cluster.connect(client_id, user=client_id.partition("/")[0], **options)
 
@@ -159,12 +164,12 @@ async def accepted(subscribe, text, most=120):
 @pytest.mark.parametrize(
     ("text", "count"),
     [
-        ("true then when any(cells) * {n} == -1 per all", 33),
-        ("kind == 'pack' then only any(cells) == {n}", 52),
-        ("true then show count(x where any(cells) == {n}) as c every 1m", 51),
-        ("n > {n} or device == 'a' then when text contains 'x' per all", 97),
-        ("true then when lower(text) like '%a_a_a%' per all", 16),
-        ("lower(text) like '%a{n}%b%' then only n > 0", 97),
+        ("true then when any(cells) * {n} == -1 per all", 32),
+        ("kind == 'pack' then only any(cells) == {n}", 48),
+        ("true then show count(x where any(cells) == {n}) as c every 1m", 48),
+        ("n > {n} or device == 'a' then when text contains 'x' per all", 86),
+        ("true then when lower(text) like '%a_a_a%' per all", 15),
+        ("lower(text) like '%a{n}%b%' then only n > 0", 86),
         # Ordinary fleets: shared work, cheap rules, and rules that never run for the same reading.
         ("n == {n} and lower(text) contains 'error' then only n > 0", 120),
         ("lower(a{n}) like 'on%' then when mean(t, 5m) > {n} and last(h) < 3 per all", 120),
@@ -197,25 +202,33 @@ async def test_a_rule_is_charged_to_its_user_until_it_ends():
             assert len(await accepted(third.subscribe, text)) == len(streams)
 
 
+@pytest.mark.parametrize("is_condition", [False, True])
+@pytest.mark.parametrize(("receive", "count"), [(None, 60), ("all", 60), ('customer == "{user}"', 48)])
+@simulated
+async def test_by_default_only_the_rules_of_a_restricted_user_are_limited(receive, count, is_condition):
+    names = map("ana/c{}".format, itertools.count())
+    async with (
+        LocalCluster(users=customers(receive) if receive else None) as cluster,
+        connect(cluster, "ana") if receive else cluster.connect() as client,
+    ):
+        subscribe = (lambda text: client.define(next(names), text)) if is_condition else client.subscribe
+        assert len(await accepted(subscribe, "true then when any(faults) == 'x{n}' per truck", most=60)) == count
+        await asyncio.sleep(5)
+        status = await cluster.admin.status()
+        assert not warnings_in(status)
+        assert not faults_in(status)
+
+
 @pytest.mark.parametrize(
-    ("user", "is_condition", "subject"),
+    ("text", "count"),
     [
-        ("", False, "the clients without a user"),
-        ("ana", False, "user 'ana'"),
-        ("", True, "the conditions and shared rules"),
+        ("true then when temp > {n} per truck", 781),
+        ("true then silent 1{n}s per truck", 781),
+        ("truck == {n} then when temp > 8 per truck", 800),
+        ("temp > {n} then lifetime 1h", 800),
     ],
 )
 @simulated
-async def test_without_the_setting_costly_rules_are_accepted_with_a_warning(user, is_condition, subject):
-    names, text = map("c{}".format, itertools.count()), "true then when any(cells) == {n} per all"
-    async with (
-        LocalCluster(users=users(10**6) if user else None) as cluster,
-        connect(cluster, user) if user else cluster.connect() as client,
-    ):
-        subscribe = (lambda text: client.define(next(names), text)) if is_condition else client.subscribe
-        for count, warned in ((52, []), (8, [True])):
-            assert len(await accepted(subscribe, text, most=count)) == count
-            await asyncio.sleep(5)
-            status = await cluster.admin.status()
-            assert [f"searches is reached by {subject}" in one.text for one in warnings_in(status)] == warned
-            assert not faults_in(status)
+async def test_simple_rules_count_too_if_they_run_for_the_same_reading(text, count):
+    async with LocalCluster(users=customers('customer == "{user}"')) as cluster, connect(cluster, "ana") as client:
+        assert len(await accepted(client.subscribe, text, most=800)) == count
