@@ -535,3 +535,36 @@ async def test_a_member_that_lowers_the_expiry_is_warned_and_logged(caplog, monk
             await stream.close()
         assert caplog.text.count("lowers `expires` for the whole group, from 604800 s to 60 s") == count
         assert ["has lowered the expiry of group billing" in line for line in logged] == [True] * count
+
+
+@pytest.mark.parametrize("delay", [0, "1h"])
+@simulated
+async def test_refused_readings_do_not_hold_up_the_other_keys_of_their_partition(delay):
+    async with LocalCluster() as local, local.connect() as publisher:
+        _client, stream = await join(local, partitions=24, manual_ack=True)
+        await publisher.publish_many({"n": n, "truck": "broken"} for n in range(200))
+        await publisher.publish_many({"n": n, "truck": f"T{n}"} for n in range(240))
+        handled = set()
+        while taken := await drain(stream, 2):
+            for one in taken:
+                if one.attributes["truck"] != "broken":
+                    handled.add(one.attributes["n"])
+                    await one.ack()
+                elif delay or not one.redelivered:
+                    await one.refuse(delay)
+                else:
+                    await one.refuse("1h")
+        assert handled == set(range(240))
+
+
+@simulated
+async def test_a_member_that_refuses_everything_pauses_after_about_its_window():
+    async with LocalCluster() as local, local.connect(receive_window=40) as client:
+        stream = await client.subscribe("n >= 0", **GROUP, manual_ack=True)
+        await publish(local, range(1000))
+        refused = 0
+        while taken := await drain(stream, 2):
+            for one in taken:
+                await one.refuse("1h")
+            refused += len(taken)
+        assert 40 <= refused <= 2 * 40
