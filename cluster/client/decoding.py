@@ -23,6 +23,8 @@ UNDECODABLE = "undecodable"
 LOGGED_FIRST = 10
 LOG_INTERVAL_S = 10.0
 """After a stream's first LOGGED_FIRST undecodable readings, one is logged per interval."""
+_TYPES: dict[str, set[type]] = {"number": {int, float}, "boolean": {bool}, "text": {str}}
+"""The types of a column. Of equally frequent ones, the earlier keeps the attribute's name."""
 
 
 class _Decoding[T]:
@@ -128,7 +130,8 @@ class BlockingDecodedStream[T](_Decoding[T]):
 class Columns(dict[str, list[Any]]):
     """A list of values per attribute, with None for gaps. pandas, Polars and Arrow build a table from it.
 
-    It is false only at the end of the stream.
+    It is false only at the end of the stream. Each column has one type. If an attribute has several, its column has the
+    most frequent, and the other values are in columns such as `no2 (text)`, `station (number)` or `door (boolean)`.
 
     Attributes:
         notifications: The notification of each row.
@@ -138,11 +141,26 @@ class Columns(dict[str, list[Any]]):
         self.notifications = notifications
         rows = [one.attributes for one in notifications]
         names = [names] if isinstance(names, str) else names
-        for name in dict.fromkeys(chain.from_iterable(rows)) if names is None else names:
-            values: list[Any] = [row.get(name) for row in rows]
-            if {int, float} <= set(map(type, values)):  # devices send 20 for 20.0, and Polars refuses the mixture
-                values = [float(one) if type(one) is int and float(one) == one else one for one in values]
-            self[name] = values
+        wanted = dict.fromkeys(chain.from_iterable(rows) if names is None else names)
+        for name in wanted:
+            (_, self[name]), *others = _by_type([row.get(name) for row in rows])
+            for kind, values in others:
+                other_name = name
+                while other_name in wanted or other_name in self:
+                    other_name += f" ({kind})"
+                self[other_name] = values
 
     def __bool__(self) -> bool:
         return bool(self.notifications)
+
+
+def _by_type(values: list[Any]) -> list[tuple[str, list[Any]]]:
+    """Divide values into columns of one type each, which Polars and Arrow require. The fullest comes first."""
+    types = set(map(type, values))
+    if {int, float} <= types:  # devices send 20 for 20.0
+        values = [float(one) if type(one) is int and float(one) == one else one for one in values]
+    present = [kind for kind, own in _TYPES.items() if own & types]
+    if len(present) < 2:
+        return [("", values)]
+    columns = [(kind, [one if type(one) in _TYPES[kind] else None for one in values]) for kind in present]
+    return sorted(columns, key=lambda column: column[1].count(None))

@@ -226,9 +226,22 @@ def test_a_dict_of_models_may_have_dots_in_its_keys():
     assert decoder_of(site)(unknown_fields) == site({"a": host(1), "b": host()})
 
 
-def test_columns_with_text_among_numbers_make_the_tables_that_the_manual_describes():
-    columns = Columns([SimpleNamespace(attributes={"t": one}) for one in (20, "unavailable", 20.5)])
-    assert pl.DataFrame(columns, strict=False)["t"].to_list() == ["20.0", "unavailable", "20.5"]
-    assert pd.DataFrame(columns)["t"].tolist() == [20, "unavailable", 20.5]
-    with pytest.raises(pa.ArrowException):
-        pa.table(columns)
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ((20, "off", 20.5), {"t": [20.0, None, 20.5], "t (text)": [None, "off", None]}),
+        (("off", 20), {"t": [None, 20], "t (text)": ["off", None]}),
+        (("Sol", 7, None, "Retiro"), {"t": ["Sol", None, None, "Retiro"], "t (number)": [None, 7, None, None]}),
+        ((1, True, 0), {"t": [1, None, 0], "t (boolean)": [None, True, None]}),
+    ],
+)
+def test_values_of_another_type_get_a_column_of_their_own(values, expected):
+    columns = Columns([SimpleNamespace(attributes={"t": one}) for one in values])
+    assert pl.DataFrame(columns).to_dict(as_series=False) == pa.table(columns).to_pydict() == expected
+    assert list(pd.DataFrame(columns)) == list(expected)
+
+
+def test_the_column_for_another_type_replaces_no_attribute():
+    rows = [{"t": 1}, {"t": "off", "t (text)": "own"}]
+    columns = Columns([SimpleNamespace(attributes=one) for one in rows])
+    assert columns == {"t": [1, None], "t (text) (text)": [None, "off"], "t (text)": [None, "own"]}
