@@ -9,6 +9,7 @@ and `a == true` are equal although the filters differ.
 
 import math
 from collections.abc import Iterable, Iterator, Sequence
+from decimal import Decimal
 
 import msgspec
 
@@ -16,7 +17,7 @@ from cluster.errors import FilterError
 from cluster.language import patterns
 from cluster.language.limits import FilterLimits
 from cluster.language.polygon_input import canonical_area
-from cluster.language.values import plain_value
+from cluster.language.values import INEXACT_DECIMAL, plain_value
 
 Scalar = bool | int | float | str
 
@@ -160,6 +161,8 @@ def literal(value: object) -> Scalar:
         return value
     if value is None:
         raise FilterError("null cannot be compared; ask for it with 'is null'")
+    if isinstance(value, Decimal):
+        raise FilterError(f"the value is {INEXACT_DECIMAL}")
     try:
         whole = value.__index__()
     except AttributeError, TypeError:

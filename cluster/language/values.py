@@ -3,6 +3,7 @@
 NumPy, pandas and Arrow are recognised without importing them, because the SDK does not depend on them.
 """
 
+import math
 import sys
 import time
 from datetime import UTC, date, datetime, timedelta
@@ -18,7 +19,8 @@ PLAIN_TYPES = frozenset({bool, int, float, str, type(None)})
 TICKS_PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 
 _EXACT_S = 2**33  # a float has every microsecond below this: 272 years
-_ROUNDED_DECIMAL = "a Decimal has more digits than a float, so it arrives rounded; publish str(value) to keep them"
+INEXACT_DECIMAL = "a Decimal with more digits than a float; use str(value) to keep them, or float(value) to round it"
+"""Describes the only Decimal that `plain_value` leaves unchanged."""
 _ROUNDED_TIME = (
     "a time or duration arrives rounded, because it has nanoseconds or is too large for a float to hold its "
     "microseconds; round it first, or publish it as text or as an integer"
@@ -57,17 +59,22 @@ def plain_value(value: Any) -> Any:
             warn_once(_ROUNDED_TIME)
         return seconds
     if isinstance(value, Decimal):
-        if value.as_tuple().exponent == 0:
-            return int(value)
-        number = float("nan" if value.is_nan() else value)
-        is_doubtful = len(str(value)) > sys.float_info.dig or abs(number) < sys.float_info.min
-        if is_doubtful and value.is_finite() and Decimal(repr(number)) != value:
-            warn_once(_ROUNDED_DECIMAL, with_stack=True)
-        return number
+        return _decimal_number(value)
     if isinstance(value, UUID):
         return str(value)
     plain = plain_value(value.value) if isinstance(value, Enum) else _library_scalar(value)
     return plain if type(plain) in PLAIN_TYPES else value
+
+
+def _decimal_number(value: Decimal) -> int | float | Decimal:
+    """Return the integer or float that is written with the same digits, or the value itself if there is none."""
+    if value.as_tuple().exponent == 0:
+        return int(value)
+    number = float("nan" if value.is_nan() else value)
+    is_doubtful = len(str(value)) > sys.float_info.dig or abs(number) < sys.float_info.min
+    if not is_doubtful or not math.isfinite(number) or Decimal(repr(number)) == value:
+        return number
+    return int(value) if value == value.to_integral_value() else value
 
 
 def _check_time(value: datetime, seconds: float) -> None:

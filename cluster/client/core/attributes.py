@@ -18,6 +18,7 @@ done once for each *form*: the class, the attribute names, and the types of the 
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime
+from decimal import Decimal
 from typing import Any
 
 import msgspec
@@ -27,7 +28,7 @@ from cluster.errors import RejectedError
 from cluster.helpers import fast_paths
 from cluster.helpers.log_once import warn_once
 from cluster.language.empties import EMPTY, LIST, OBJECT, Empty, empties_in, empties_text
-from cluster.language.values import PLAIN_TYPES, plain_value
+from cluster.language.values import INEXACT_DECIMAL, PLAIN_TYPES, plain_value
 from cluster.payloads.flattening import INTEGER_END, INTEGER_LOWEST, LIST_BYTES, NAME_BYTES, NESTING, flattened
 
 Value = bool | int | float | str | None
@@ -224,6 +225,8 @@ class AttributePacker:
             if size < 0:
                 raise RejectedError(f"attribute {_shown(name)} is not valid UTF-8: it holds a lone surrogate")
             return value
+        if isinstance(value, Decimal):
+            raise RejectedError(f"attribute {_shown(name)} is {INEXACT_DECIMAL}")
         raise RejectedError(
             f"attribute {_shown(name)} is a {_kind(value)}; values are bool, int, float, str, None, datetime, date, "
             "time, timedelta, Decimal, UUID, Enum, or a mapping or model of these"

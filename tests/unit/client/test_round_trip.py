@@ -18,8 +18,9 @@ import pytest
 from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.client.core.models import decoder_of
 from cluster.client.core.tables import pack_rows
-from cluster.errors import DecodeError
+from cluster.errors import DecodeError, FilterError, RejectedError
 from cluster.helpers import log_once
+from cluster.language import F
 from tests.support.selection import seeds
 
 NOW = datetime(2026, 6, 1, 12, 0, 0, 123457, UTC)
@@ -37,7 +38,6 @@ EXACT = {
 LOSSY = {
     datetime: [NOW.replace(year=9000)],
     timedelta: [timedelta(days=900_000, microseconds=1)],
-    Decimal: [Decimal("1.000000000000000001"), Decimal("1e-400")],
 }
 LOSSY_IN_MODELS = {datetime: [NOW.replace(tzinfo=None)], Any: [NOW, (1, 2), {"0": 1}, {"a.b": 1}]}
 KEYS = ["a", "b,c", "0", "%2C"]
@@ -162,6 +162,21 @@ def test_a_rounded_value_is_reported_in_a_dict_and_in_a_table(value, warnings):
     for rows in ([{"x": value}], pd.DataFrame({"x": [value]})):
         list(pack_rows(rows, AttributePacker()))
         assert ["arrives rounded" in one for one in warnings()] == [True]
+
+
+@pytest.mark.parametrize("value", [Decimal("1.000000000000000001"), Decimal("1e-400"), Decimal(1) / 3])
+def test_a_decimal_that_would_lose_digits_is_refused(value):
+    for rows in ([{"x": value}], pd.DataFrame({"x": [value]})):
+        with pytest.raises(RejectedError, match="more digits than a float"):
+            list(pack_rows(rows, AttributePacker()))
+    with pytest.raises(FilterError, match="more digits than a float"):
+        str(F.x > value)
+
+
+def test_a_whole_decimal_with_more_digits_than_a_float_is_an_integer():
+    rows = pa.table({"x": [Decimal("9007199254740993.00"), Decimal("2.00")]})
+    arrived = [msgspec.msgpack.decode(one)["x"] for one in pack_rows(rows, AttributePacker())]
+    assert list(map(repr, arrived)) == ["9007199254740993", "2.0"]
 
 
 def test_a_full_publication_with_an_empty_list_is_sent_with_a_warning(warnings):
