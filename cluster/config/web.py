@@ -82,8 +82,8 @@ class WebSettings(Settings, frozen=True):
     readings: The attribute names of a reading, and the page's time zone.
     limits: A file of limit values in the format of `limits.yaml`. null uses the bundled file.
     quantities: The quantities that visitors can select. An empty list offers all that have a limit value, and without
-    `limits` also the numbers that the devices send, unless the cluster was upgraded from a release that did not. A
-    listed quantity without a limit may be a boolean or text state.
+    `limits` also the numbers that the devices send, except to visitors without a login if the cluster has users or
+    the page is public. A listed quantity without a limit may be a boolean or text state.
     positions: Which positions the map shows. `with_quantity`: only those in readings of an offered quantity.
     `known_devices`: all positions of the devices that have sent such a quantity. `all`: also the other devices. null
     is `all` for logged-in visitors, and `with_quantity` for the others.

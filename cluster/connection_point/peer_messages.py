@@ -282,7 +282,7 @@ class PeerMessages:
             case Serve():
                 parts.publication_intake.credit.is_cluster_starting = message.holds_publishers
                 self._membership.cluster, parts.replays.stored = message.cluster, message.stored
-                self._membership.lineage, self._membership.finds_quantities = message.lineage, message.finds_quantities
+                self._membership.lineage = message.lineage
                 parts.client_moves.stay()
                 parts.login.stops, parts.run_tokens.may_hold = False, True
                 # The restored sessions get their subscriptions and permissions before the last two calls admit clients.

@@ -112,8 +112,7 @@ class Roster:
             return  # `UserDistribution` calls this again when the list arrives
         send_witnesses(self._shared)
         stored = self._shared.stored
-        finds = stored.finds_quantities is not False
-        serve = Serve(epoch, stored.cluster, stored.stored_since, self._shared.holds_publishers, stored.lineage, finds)
+        serve = Serve(epoch, stored.cluster, stored.stored_since, self._shared.holds_publishers, stored.lineage)
         for slot in connection_points:
             peer = Peer(CONNECTION_POINT, slot)
             self._shared.records[peer].accepts_clients = True

@@ -88,7 +88,7 @@ class StoredState(msgspec.Struct, array_like=True):
     deleted: dict[str, tuple[Deletion, int]] = {}
     """The cause and the unread notifications of the deleted durable sessions whose clients have not returned."""
     finds_quantities: bool | None = None
-    """Whether the default map may offer the numbers that devices send, or None before `map_quantities.py` decides."""
+    """Unused. The fields are stored by position, so it keeps its place."""
     excluded: dict[str, list[str]] = {}
     """The machines that are kept out of service, by Ray node id, each with the targets that it could not reach."""
 
@@ -158,8 +158,6 @@ def encode_state(stored: StoredState) -> bytes:
 def decode_state(data: bytes) -> StoredState:
     """Decode the coordinator's state. Raises msgspec.DecodeError."""
     stored = msgspec.msgpack.decode(data, type=StoredState)
-    if len(msgspec.msgpack.decode(data, type=list[msgspec.Raw])) <= StoredState.__struct_fields__.index("deleted"):
-        stored.finds_quantities = False  # no release that wrote so few fields found any
     if stored.strategy == "stop_swap":  # a removed strategy, whose operation may still be unfinished
         stored.strategy = "waves"
     return stored

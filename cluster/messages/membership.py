@@ -75,8 +75,6 @@ class Serve(Message, frozen=True, array_like=True, tag=23, gc=False):
     """Whether publishers get no credit until AdmitPublishers."""
     lineage: str = ""
     """`StoredState.lineage`, which clients receive too."""
-    finds_quantities: bool = False
-    """`StoredState.finds_quantities`, which clients receive too."""
 
 
 class AdmitPublishers(Message, frozen=True, array_like=True, tag=68, gc=False):

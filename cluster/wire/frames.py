@@ -691,7 +691,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """The totals of the Dropped frames that a durable queue has sent to this instance, which may have missed some.
     For each reason: the notifications, and their counts by subscription number."""
     finds_quantities: bool = False
-    """Whether a map without `web.quantities` and `web.limits` may offer the numbers that the devices send."""
+    """Always false. The fields are sent by position, so it keeps its place."""
     delays: bool = False
     """Whether the Settle frame supports `delays_ms`."""
 

@@ -157,7 +157,6 @@ async def offered_and_tracked(folder, stored, names, **settings):
     write(folder, stored)
     config = config_from({"data_directory": str(folder), "output": {"path": "output", "all": True}, **settings})
     site = Site(config, connect=None)
-    site.finds_quantities.set()
     with contextlib.closing(history_of(site, Visitor(KnownUsers(config), config.web.user))) as history:
         await history.catch_up()
         return history.quantities.found, [name for name in names if await latitudes(history, name)]

@@ -15,12 +15,10 @@ import msgspec
 import pytest
 from playwright.async_api import expect
 
-from actors.broker.storage.map_quantities import with_map_decision
 from actors.services.web.console.devices import index as device_index
 from actors.services.web.console.devices import scanning
 from actors.services.web.history import index
 from actors.services.web.portal.positions import POSITION, ROLLOVER_S, TrackerClocks, fix_time_s
-from cluster.coordinator.stored_state import StoredState
 from cluster.helpers import log_once
 from cluster.output.rows import Row, table_of
 from cluster.readings.reading import ReadingColumns
@@ -66,18 +64,16 @@ def mixed_fleet(now):
 
 @pytest.mark.parametrize("source", ["valid", "stored"])
 @pytest.mark.parametrize(
-    ("is_new", "setting", "shown"),
+    ("setting", "shown"),
     [
-        (False, None, {"van": [60], "bus": []}),
-        (True, None, {"van": [60], "bus": []}),  # also an upgraded container without a volume
-        (True, "with_quantity", {"van": [60], "bus": []}),
-        (False, "known_devices", {"van": [60, 61], "bus": [63.5]}),
-        (False, "all", {"van": [60, 61], "bus": [63.5], "cow": [62]}),
+        (None, {"van": [60], "bus": []}),
+        ("with_quantity", {"van": [60], "bus": []}),
+        ("known_devices", {"van": [60, 61], "bus": [63.5]}),
+        ("all", {"van": [60, 61], "bus": [63.5], "cow": [62]}),
     ],
 )
-async def test_the_public_sees_more_only_by_a_setting(tmp_path, caplog, monkeypatch, source, is_new, setting, shown):
+async def test_the_public_sees_more_only_by_a_setting(tmp_path, caplog, monkeypatch, source, setting, shown):
     monkeypatch.setattr(log_once, "_logged", set())
-    with_map_decision(None if is_new else StoredState(), tmp_path)
     readings = mixed_fleet(int(time.time()))
     stored = readings if source == "stored" else ()
     web = {"quantities": ["speed"], "positions": setting}
@@ -100,7 +96,6 @@ async def test_the_public_sees_more_only_by_a_setting(tmp_path, caplog, monkeypa
 
 @pytest.mark.full
 async def test_a_customer_sees_its_own_positions_and_the_public_none_from_a_shared_history(tmp_path):
-    with_map_decision(StoredState(), tmp_path)
     index.prepare(tmp_path / "history" / "earlier.sqlite", ["temp"])
     sent = [truck(name, 4, lat=50) for name in ("acme-1", "city-1")]
     sent += [

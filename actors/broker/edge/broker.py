@@ -24,7 +24,6 @@ from actors.broker.runtime.start import close_clients, start_coordinator
 from actors.broker.startup.addresses import client_addresses, member_addresses
 from actors.broker.startup.obstacles import check_start
 from actors.broker.startup.run_files import RunFile, mark_ending, remove_run_file, write_run_file
-from actors.broker.storage.map_quantities import with_map_decision
 from actors.broker.storage.session_stores import delete_sessions
 from actors.broker.storage.start_check import replace_damaged_state
 from actors.broker.storage.store import CoordinatorStore, store_path
@@ -70,7 +69,6 @@ class SingleProcessBroker:
         self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         patient = replace(config, timing=replace(config.timing, role_lost_ms=NEVER_MS))
         stored, history = store.read()
-        stored = with_map_decision(stored, config.directory)
         self.coordinator = Coordinator(
             patient,
             stored,

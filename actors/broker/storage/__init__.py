@@ -5,7 +5,6 @@ checked_database      a SQLite file that notices damage, and continues with its 
 checksums             writes and verifies the checksums of rows
 commit_records        records how far each file was written
 damage                keeps and reports damaged files
-map_quantities        decides whether the map of an upgraded cluster finds quantities
 start_check           checks a whole data directory
 upgrade               copies a data directory's state before its format is raised
 postgres_upgrade      fences the writers of an older store, copies its state, and raises its format

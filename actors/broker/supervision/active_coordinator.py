@@ -18,7 +18,6 @@ from actors.broker.runtime.following import announce
 from actors.broker.runtime.shell import Shell
 from actors.broker.runtime.start import close_clients, start_coordinator
 from actors.broker.storage.lease import Candidate
-from actors.broker.storage.map_quantities import with_map_decision
 from actors.broker.storage.session_stores import delete_sessions
 from actors.broker.storage.start_check import replace_damaged_state
 from actors.broker.storage.waiting import StoreWait
@@ -33,6 +32,7 @@ from actors.broker.supervision.supervisor import RaySupervisor
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State
+from cluster.coordinator.stored_state import StoredState
 from cluster.helpers.resources import usable_cores, usable_memory
 from cluster.messages import Peer
 
@@ -124,7 +124,7 @@ class ActiveCoordinator:
         if fresh:
             await StoreWait("the coordinator").retry_in_thread(lambda: delete_sessions(settings))
         stored, history = self._store.read()
-        stored = await asyncio.to_thread(with_map_decision, stored, settings.directory)
+        stored = stored or StoredState()
         members = [] if stored.view is None else [*stored.view.members, *stored.leaving]
         host, port = self.process.host, 0
         if running_on:

@@ -8,12 +8,10 @@ from collections.abc import Container
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from actors.broker.storage.map_quantities import has_found_quantities
 from actors.services.web.about import About
 from actors.services.web.alarms import Alarms
 from actors.services.web.conditions import ConditionAlarms
 from actors.services.web.coverage import Coverage
-from actors.services.web.feed import REFUSED_RETRY_S, RETRY_S
 from actors.services.web.files import StaticBody
 from actors.services.web.history import ChartRoutes, history_of
 from actors.services.web.portal.quantities import Quantities
@@ -23,14 +21,7 @@ from actors.services.web.sockets import VisitorSockets
 from actors.services.web.users import POLL_S, Visitor
 from actors.services.web.whereabouts import Whereabouts
 from actors.services.web.zones import ConditionZones
-from cluster.errors import KittiwakeError
-from cluster.helpers.log_once import warn_once
 from cluster.quota import Quota
-
-ONLY_POLLUTANTS = (
-    "the map offers only air pollutants, as it did in the release that wrote this cluster's data; "
-    "list the quantities that visitors may see in web.quantities"
-)
 
 
 class MapView:
@@ -49,10 +40,6 @@ class MapView:
         self.constant: dict[str, Handler] = _constant_routes(about) if first is None else first.constant
         """The routes whose responses are the same for all users."""
         self._site, self._about, self._visitor = site, about, visitor
-        # A map that somebody has set up shows no more than they chose.
-        self._is_default = not settings.quantities and settings.limits is None
-        if first is None and self._is_default and site.local and has_found_quantities(site.config.directory):
-            site.finds_quantities.set()  # also while the cluster is down
         portal = Portal(settings, about.quantities, about.hours_needed, self._viewers, self._quota, about.limits)
         self._portal = portal
         self._history = history_of(site, visitor)
@@ -81,28 +68,9 @@ class MapView:
         """Keep the view up to date until cancelled."""
         with contextlib.closing(self._history):
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._ask_whether_to_find())
                 tasks.create_task(self._history.follow())
                 tasks.create_task(self._sockets.run())
                 tasks.create_task(self._conditions.run())
-
-    async def _ask_whether_to_find(self) -> None:
-        """Learn from the cluster whether the default map finds quantities. Until then, it finds none."""
-        while self._is_default and not self._site.finds_quantities.is_set():
-            if self._site.local and await self._visitor.permission(POLL_S) is None:
-                await asyncio.sleep(POLL_S)  # the login would fail
-                continue
-            try:
-                async with self._site.connect() as client:
-                    welcome = client._protocol.welcome
-            except KittiwakeError as error:  # the feed reports it
-                await asyncio.sleep(RETRY_S if getattr(error, "code", "") == "unreachable" else REFUSED_RETRY_S)
-                continue
-            if welcome is not None and not welcome.finds_quantities:
-                warn_once(ONLY_POLLUTANTS)
-                return
-            if welcome is not None:
-                self._site.finds_quantities.set()
 
     async def _describe(self, request: web.Request) -> web.Response:
         return about_response(request, self._about, await self._known_groups(), self._history.quantities)

@@ -203,7 +203,6 @@ class Feed:
 
     async def _seek_quantities(self, client: Client) -> None:
         """Subscribe to the readings that have no known quantity, which the history may lack or have only later."""
-        await self._site.finds_quantities.wait()
         while text := self._history.quantities.unseen_filter(self._columns.station):
             self._quantities_changed.clear()
             try:

@@ -28,8 +28,6 @@ class Site:
     """Whether the cluster has started this server. It then takes Web Push over from any `kittiwake web`."""
     writing_records: asyncio.Lock = field(default_factory=asyncio.Lock, kw_only=True)
     """Lets the console and Web Push take turns, because they write their records under one client id."""
-    finds_quantities: asyncio.Event = field(default_factory=asyncio.Event, kw_only=True)
-    """Set once it is known that the cluster lets the map find quantities (`storage/map_quantities.py`)."""
     files: PageFiles = field(default_factory=PageFiles)
     demo: dict[str, int] | None = None
     """The status of `kittiwake demo` for the page's header, or None outside the demo."""

@@ -64,6 +64,11 @@ class KnownUsers:
         """The failed logins that are not reported yet, by error code."""
         self._reporting: asyncio.Task[None] | None = None
 
+    @property
+    def are_absent(self) -> bool:
+        """Whether the last call of `gate` has found that the cluster has no users. It is false before the first."""
+        return self._checked_s > float("-inf") and self._gate.is_open
+
     async def gate(self, age_s: float = 0.0) -> Gate:
         """Return the login and permission checker, after reloading the users file if it has changed.
 
@@ -152,12 +157,13 @@ class Visitor:
     async def changes(self) -> AsyncIterator[None]:
         """Yield once at the start, and again whenever the user's permission to receive or to read the past changes.
 
-        Each change yields twice, because the cluster may apply the users file later than this process does.
+        A cluster's first user is such a change too. Each change yields twice, because the cluster may apply the users
+        file later than this process does.
         """
 
         async def terms() -> object:
             permission = await self.permission(POLL_S / 2)
-            return None if permission is None else (permission.receives, permission.past)
+            return None if permission is None else (permission.user, permission.receives, permission.past)
 
         known = await terms()
         yield

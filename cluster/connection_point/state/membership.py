@@ -22,8 +22,6 @@ class Membership:
     """The cluster's id, which arrives with the permission to serve clients."""
     lineage: str = ""
     """`Welcome.lineage`, which arrives with the id."""
-    finds_quantities: bool = False
-    """`Welcome.finds_quantities`, which arrives with the id."""
 
     @property
     def can_route(self) -> bool:

@@ -127,7 +127,7 @@ def test_clients_are_let_in_when_all_have_installed() -> None:
     for peer in SLOTS[:-1]:
         assert machine.handle(Received(peer, Installed(1))) == []
     out = machine.handle(Received(SLOTS[-1], Installed(1)))
-    assert out == [Send(Peer(CONNECTION_POINT, slot), Serve(1, finds_quantities=True)) for slot in (0, 1)]
+    assert out == [Send(Peer(CONNECTION_POINT, slot), Serve(1)) for slot in (0, 1)]
     assert machine.handle(Received(SLOTS[-1], Installed(1))) == []
 
 

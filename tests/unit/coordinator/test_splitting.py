@@ -56,7 +56,7 @@ def test_a_fixed_shared_placement_is_refused_on_several_machines():
 
 def test_the_state_of_an_earlier_release_opens():
     fields = msgspec.structs.astuple(StoredState(epoch=7))[: StoredState.__struct_fields__.index("processes")]
-    assert decode_state(msgspec.msgpack.encode(fields)) == StoredState(epoch=7, finds_quantities=False)
+    assert decode_state(msgspec.msgpack.encode(fields)) == StoredState(epoch=7)
 
 
 def test_a_load_that_rises_and_falls_splits_and_merges_once():

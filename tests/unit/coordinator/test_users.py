@@ -48,21 +48,21 @@ def test_nobody_is_let_in_before_the_users_are_known() -> None:
     assert told(control, FIRST) == []
     assert control.ask("users") == {"version": None, "connection_points": 2, "waiting": [], "failed": ""}
     hand(control, b"users")
-    assert told(control, FIRST) == told(control, SECOND) == [Users(1, b"users"), Serve(1, finds_quantities=True)]
+    assert told(control, FIRST) == told(control, SECOND) == [Users(1, b"users"), Serve(1)]
 
 
 def test_users_that_come_while_the_slices_start_are_there_before_the_first_client() -> None:
     control = starting()
     hand(control, b"users")
     control.settle()
-    assert told(control, FIRST) == [Users(1, b"users"), Serve(1, finds_quantities=True)]
+    assert told(control, FIRST) == [Users(1, b"users"), Serve(1)]
 
 
 def test_a_cluster_without_users_lets_everybody_in() -> None:
     control = starting()
     assert hand(control, b"")["version"] == 0
     control.settle()
-    assert told(control, FIRST) == [Serve(1, finds_quantities=True)]
+    assert told(control, FIRST) == [Serve(1)]
 
 
 def test_a_change_is_on_disk_before_it_is_sent_and_counted_where_it_holds() -> None:
@@ -105,7 +105,7 @@ def test_a_connection_point_that_joins_later_has_the_newest_version_before_its_f
     assert told(control, SECOND) == []
     assert control.ask("users")["waiting"] == ["connection_point 0"], "a newcomer has no clients yet"
     control.settle()
-    assert told(control, SECOND) == [Users(2, b"two"), Serve(2, finds_quantities=True)]
+    assert told(control, SECOND) == [Users(2, b"two"), Serve(2)]
 
 
 def test_verified_passwords_reach_other_and_restarted_connection_points_but_not_the_disk() -> None:
@@ -119,7 +119,7 @@ def test_verified_passwords_reach_other_and_restarted_connection_points_but_not_
     control.take()
     control.die(SECOND)
     control.settle()
-    assert told(control, SECOND) == [verified, Users(1, b"one"), Serve(2, finds_quantities=True)]
+    assert told(control, SECOND) == [verified, Users(1, b"one"), Serve(2)]
     assert not control.restart().machine._shared.passwords
 
 
@@ -132,7 +132,7 @@ def test_one_that_died_is_waited_for_until_it_is_replaced() -> None:
     control.die(SECOND)
     assert control.ask("users")["waiting"] == ["connection_point 1"], "it may have durable sessions on disk"
     control.settle()
-    assert told(control, SECOND) == [Users(1, b"one"), Serve(2, finds_quantities=True)]
+    assert told(control, SECOND) == [Users(1, b"one"), Serve(2)]
     control.say(SECOND, UsersInForce(1))
     assert control.ask("users")["waiting"] == []
 
@@ -150,7 +150,7 @@ def test_a_coordinator_that_takes_over_goes_on_with_the_users_on_disk() -> None:
     assert hand(again, b"two")["version"] == 2
     again.rejoin()
     again.settle()
-    assert told(again, SECOND) == [Users(2, b"two"), Serve(1, finds_quantities=True)]
+    assert told(again, SECOND) == [Users(2, b"two"), Serve(1)]
     again.say(FIRST, UsersInForce(2))
     again.say(SECOND, UsersInForce(2))
     assert again.ask("users")["waiting"] == []

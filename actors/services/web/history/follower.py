@@ -21,7 +21,6 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from actors.broker.storage.map_quantities import ALL_FOUND, HISTORY_FOLDER
 from actors.services.web.history.devices import (
     StationPast,
     Track,
@@ -31,7 +30,15 @@ from actors.services.web.history.devices import (
     past_of,
     track_of,
 )
-from actors.services.web.history.index import DAY_MS, HistoryIndex, NewReadings, OutputPosition, prepare, transaction
+from actors.services.web.history.index import (
+    DAY_MS,
+    HISTORY_FOLDER,
+    HistoryIndex,
+    NewReadings,
+    OutputPosition,
+    prepare,
+    transaction,
+)
 from actors.services.web.history.thinning import Chart, chart_of
 from actors.services.web.history.timelines import Report, Timeline
 from actors.services.web.history.tracks import Offer, Tracks, offer_name
@@ -71,6 +78,8 @@ VALUE_MAX: Final = 1e300
 """Readings with larger values are not indexed, because their sums could overflow."""
 EARLIEST_S: Final = -5_364_662_400
 """Readings before the year 1800 are skipped."""
+ALL_FOUND: Final = ""
+"""The name by which an index records that it covers the quantities found in the readings."""
 HIDES_POSITIONS: Final = (
     "the map hides some positions from visitors without a login, because their readings have no offered quantity or "
     "their coordinates are text; set web.positions to `all` to show them, or to `%s` to end this warning"
@@ -83,9 +92,22 @@ _writing: weakref.WeakValueDictionary[Path, asyncio.Lock] = weakref.WeakValueDic
 
 
 class History:
-    """The past readings that a visitor may see."""
+    """The past readings that a visitor may see.
 
-    def __init__(self, config: Config, quantities: Quantities, visitor: Visitor, limits: Limits) -> None:
+    Args:
+        quantities: What the visitor is offered.
+        indexed: What is indexed, if that can be more. The public shares its index with the users of the same
+            permission, so it must also index the quantities that only they are offered.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        quantities: Quantities,
+        visitor: Visitor,
+        limits: Limits,
+        indexed: Quantities | None = None,
+    ) -> None:
         self.quantities = quantities
         self.zone = ZoneInfo(config.web.readings.timezone)
         self.filling = True
@@ -95,6 +117,8 @@ class History:
         self.config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
         self.extractor = Extractor(self._columns, self.quantities, limits)
+        self._indexed = indexed or quantities
+        self._indexer = self.extractor if indexed is None else Extractor(self._columns, indexed, limits)
         self.visitor = visitor
         self._prepared: tuple[Path, list[str]] | None = None
         self._positions: tuple[object, dict[int, OutputPosition]] = None, {}
@@ -251,6 +275,7 @@ class History:
     def clear_quantities(self) -> None:
         """Discard the quantities found under an earlier permission. The next catch-up loads those of the index."""
         self.quantities.clear()
+        self._indexed.clear()
         self._positions = None, {}
 
     def close(self) -> None:
@@ -268,7 +293,8 @@ class History:
             positions = await asyncio.to_thread(_run, path, HistoryIndex.positions)
             self._positions = stamp, positions
             # They may have been indexed before a restart, or for another user with the same permission.
-            for name in await asyncio.to_thread(_run, path, HistoryIndex.quantities) if self.quantities.finds else ():
+            for name in await asyncio.to_thread(_run, path, HistoryIndex.quantities) if self._indexed.finds else ():
+                self._indexed.add(name)
                 self.quantities.add(name)
             if await asyncio.to_thread(_run, path, lambda index: index.timelines.stations("position", "alone", 1)):
                 self.notice_position("alone")
@@ -282,12 +308,16 @@ class History:
         """Return the quantities, and names for the offer and the limits' groups, so that a change is indexed."""
         groups = [msgspec.json.encode(self.extractor.groups, order="sorted").decode()] if self.extractor.groups else []
         # A quantity is found at its first reading, so it needs no second pass.
-        return [*self.quantities.configured, self.offer.name, *groups, *[ALL_FOUND] * self.quantities.finds]
+        return [*self._indexed.configured, self._indexed_offer, *groups, *[ALL_FOUND] * self._indexed.finds]
+
+    @property
+    def _indexed_offer(self) -> str:
+        return offer_name(self._indexed, self._indexer.states)
 
     @property
     def _needed(self) -> frozenset[str]:
         """A row without any of these attributes has nothing to index."""
-        if self.quantities.finds:
+        if self._indexed.finds:
             return frozenset([self._columns.station])
         return self.quantities.configured | {self._columns.latitude}
 
@@ -320,10 +350,8 @@ class History:
         """Add the rows that the visitor may see: numbers to `found`, and states, positions and groups to `reports`."""
         times = microseconds_in(table, "time_accepted"), microseconds_in(table, "time_published")
         rows = zip(attributes_in(table, with_content=True), table["publisher"].to_pylist(), *times, strict=True)
-        needed, finds, offer = self._needed, self.quantities.finds, self.offer.name
+        needed, offer = self._needed, self._indexed_offer
         async for attributes, publisher, accepted_us, published_us in in_turns(rows):
-            if finds != self.quantities.finds:  # it has begun between two turns
-                finds, offer = True, self.offer.name
             if needed.isdisjoint(attributes):
                 continue
             if publisher.startswith(PUBLISHER_PREFIX):
@@ -332,7 +360,7 @@ class History:
                 continue
             if self._columns.time_published:  # it counts like a gateway's stamp, so an unset clock is ignored
                 attributes.setdefault(EDGE_TIME, published_us / 1e6)
-            extract = self.extractor.extract(attributes, accepted_us / 1e6)
+            extract = self._indexer.extract(attributes, accepted_us / 1e6)
             if extract is None or len(station := extract.station) > STATION_CHARACTERS:
                 continue
             if (fix := extract.fix) and fix.time_s >= EARLIEST_S:
@@ -340,6 +368,8 @@ class History:
                 way = Timeline("position", offer if extract.source == "with_quantity" else extract.source, station)
                 reports[way][round(fix.time_s * 1000)] = fix.latitude, fix.longitude
             for quantity, one in extract.measurements.items():
+                if quantity in self._indexed.seen:
+                    self.quantities.add(quantity)
                 if abs(one.value) > VALUE_MAX or one.time_s < EARLIEST_S:
                     continue
                 time_ms = round(one.time_s * 1000)

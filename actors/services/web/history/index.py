@@ -17,6 +17,7 @@ from actors.services.web.history import timelines
 from cluster.errors import newer_format
 from cluster.readings.reading import Reading
 
+HISTORY_FOLDER = "history"
 FORMAT: Final = 2
 """The file format version (SQLite's user_version). Earlier formats lack the tables of `timelines`."""
 HOUR_MS: Final = 3_600_000

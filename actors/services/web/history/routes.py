@@ -4,6 +4,7 @@ import contextlib
 import sqlite3
 from collections import Counter
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Annotated
 
 import msgspec
@@ -19,6 +20,8 @@ from actors.services.web.portal.coordinates import CoordinateNames
 from actors.services.web.portal.quantities import Quantities
 from actors.services.web.site import Site
 from actors.services.web.users import Visitor
+from cluster.config.web import WebSettings
+from cluster.helpers.loopback import is_loopback
 from cluster.readings.limits import Limits, load_limits
 
 WAITING_MAX, WAITING_PER_ADDRESS = 200, 20
@@ -50,8 +53,21 @@ def history_of(site: Site, visitor: Visitor, limits: Limits | None = None) -> Hi
         config = msgspec.structs.replace(config, output=msgspec.structs.replace(config.output, path=None))
     limits = limits or load_limits(config.web.limits)
     named = config.web.quantities or [limit.quantity for limit in limits.limits]
-    quantities = Quantities(named, finds=site.finds_quantities.is_set, coordinates=CoordinateNames.of(config))
-    return History(config, quantities, visitor, limits)
+    offering = partial(Quantities, named, coordinates=CoordinateNames.of(config))
+    if config.web.quantities or config.web.limits is not None:  # a map that somebody has set up shows what they chose
+        return History(config, offering(), visitor, limits)
+    found = offering(finds=lambda: True)
+    if visitor.is_logged_in:
+        return History(config, found, visitor, limits)
+    is_private = site.local and _stays_on_this_machine(config.web)
+    return History(config, offering(finds=lambda: is_private and visitor.users.are_absent), visitor, limits, found)
+
+
+def _stays_on_this_machine(settings: WebSettings) -> bool:
+    """Return whether the page listens on loopback, and no setting shows that a proxy publishes it."""
+    return is_loopback(settings.host) and not (
+        settings.names or settings.proxies or settings.embed or settings.insecure
+    )
 
 
 class ChartRoutes:

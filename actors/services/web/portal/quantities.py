@@ -1,8 +1,8 @@
 """Decides which quantities one user's map offers.
 
 They are those of `web.quantities`, or else those that have a limit. Without `web.limits` too, the numbers that the
-user's devices send are added, if the cluster allows it (`storage/map_quantities.py`). Each user has a list of its own,
-because even a name may be another customer's secret.
+user's devices send are added, except for the public (`history_of`). Each user has a list of its own, because even a
+name may be another customer's secret.
 """
 
 import contextlib
@@ -77,7 +77,7 @@ class Quantities:
 
     @property
     def finds(self) -> bool:
-        """Whether quantities are found. It can become true later, when the cluster is first reached."""
+        """Whether quantities are found. For visitors without a login, that ends when the cluster gets users."""
         return self._finds()
 
     @property

@@ -18,11 +18,10 @@ from typing import Final
 
 import msgspec
 
-from actors.broker.storage.map_quantities import HISTORY_FOLDER
 from actors.services.web.console.devices.index import NAME_CHARACTERS, DeviceIndex, Sighting, transaction
 from actors.services.web.console.devices.lookup import Groupings
 from actors.services.web.history import follower
-from actors.services.web.history.index import OutputPosition
+from actors.services.web.history.index import HISTORY_FOLDER, OutputPosition
 from actors.services.web.output import open_output
 from cluster.config import Config
 from cluster.connection_point.mqtt.payload_rules import topic_reader
