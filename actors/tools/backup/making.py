@@ -4,6 +4,7 @@ The databases are copied before the end of the matched output, the dead letters 
 whatever the databases refer to.
 """
 
+import contextlib
 import os
 import sqlite3
 import tempfile
@@ -21,13 +22,20 @@ from actors.broker.storage.damage import plain_files, read_checked
 from actors.broker.storage.database import DamagedFile
 from actors.broker.storage.listed_users import LISTED_FILE
 from actors.broker.storage.ngsi_key import NGSI_KEY
-from actors.broker.storage.owner_records import OWNER_FILE
+from actors.broker.storage.owner_records import OWNER_FILE, Owner
 from actors.broker.storage.session_store import empty_log, session_files
 from actors.broker.storage.start_check import check_copies, database_records
 from actors.broker.storage.store import AUTOSCALER_FILE
 from actors.broker.storage.stored_users import WEB_SECRET
 from actors.broker.uplink import outbox_file
-from actors.tools.backup.archive import CONFIG_FILE, ArchiveWriter, BackupContents, BackupError, open_archive
+from actors.tools.backup.archive import (
+    CONFIG_FILE,
+    ArchiveReader,
+    ArchiveWriter,
+    BackupContents,
+    BackupError,
+    open_archive,
+)
 from actors.tools.backup.databases import copy_databases, databases_in
 from actors.tools.backup.references import LAKE_FOLDER, OUTPUT_FOLDER, ReferencedFiles
 from cluster.areas.files import with_zone_file
@@ -48,7 +56,7 @@ def make_backup(
 
     Args:
         config_path: The file from which `config` was loaded. With None, the backup gets a file generated from `config`.
-        replaces: Whether `file` may exist.
+        replaces: Whether `file` may be an earlier backup of the same cluster.
     """
     if config.store.url is None and not databases_in(config.directory) and not exists(config.users_file):
         raise BackupError(f"{config.directory} holds no cluster's data; --config or --directory chooses the cluster")
@@ -65,7 +73,8 @@ def make_backup(
                 sync_file(stream.fileno())
             with open_archive(draft) as written:
                 written.verify()
-            _check_target(file, replaces)
+                _check_target(file, replaces)
+                _check_same_cluster(file, written)
             draft.replace(file)
         sync_folder(file.parent)
     except DamagedFile as error:
@@ -86,6 +95,33 @@ def _check_target(file: Path, replaces: bool) -> None:
         with file.open("rb") as former:
             if former.read(2) not in (b"", b"PK"):
                 raise BackupError(f"{file} is not a ZIP archive, so --force does not replace it; choose another name")
+
+
+def _check_same_cluster(file: Path, new: ArchiveReader) -> None:
+    """Raise BackupError if `file` is an intact archive, but not a backup of the cluster that `new` is of."""
+    if not zipfile.is_zipfile(file):  # it is absent or truncated
+        return
+    try:
+        with open_archive(file) as former:
+            former_id = _cluster_id(former)
+    except BackupError as error:
+        raise BackupError(f"{error}. --force does not replace it; choose another name, or delete the file") from error
+    # Two clusters can have the same name, and a cluster can be renamed. But one that has never started has no id.
+    new_id = _cluster_id(new)
+    is_same = former_id == new_id if former_id and new_id else former.index.cluster == new.index.cluster
+    if not is_same:
+        raise BackupError(
+            f"{file} is a backup of another cluster, {former.index.cluster!r}, as of {former.index.time}. "
+            "--force does not replace it; choose another name, or delete the file"
+        )
+
+
+def _cluster_id(archive: ArchiveReader) -> str:
+    """Return the id of the cluster in a backup, or "" if it is missing or damaged."""
+    if OWNER_FILE in archive.index.files:
+        with contextlib.suppress(BackupError, msgspec.DecodeError):
+            return msgspec.json.decode(b"".join(archive.chunks(OWNER_FILE)), type=Owner).id
+    return ""
 
 
 def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, folder: Path, with_output: bool) -> None:

@@ -24,7 +24,7 @@ PATH = click.Path(path_type=Path)
 @cluster_option
 @click.option("--directory", type=PATH, metavar="DIR", help="The data directory, if `kittiwake up` was given one.")
 @click.option("--without-output", is_flag=True, help="Leave out the matched output, which is usually the largest part.")
-@click.option("--force", is_flag=True, help="Replace FILE if it exists, once the new backup is complete.")
+@click.option("--force", is_flag=True, help="Replace this cluster's backup in FILE, once the new one is complete.")
 def backup(file: Path, config_path: str | None, directory: Path | None, without_output: bool, force: bool) -> None:
     """Write a cluster's data, users, configuration and keys to FILE, a ZIP archive. The cluster may be serving.
 

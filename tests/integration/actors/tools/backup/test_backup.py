@@ -297,6 +297,44 @@ def test_force_replaces_nothing_but_an_archive(backup, tmp_path):
     assert (result.exit_code, file.read_text().startswith("# Our fleet")) == (1, True)
 
 
+def stopped_cluster(folder, name, id):
+    folder.mkdir()
+    CoordinatorStore(folder / "coordinator.db").close()
+    if id is not None:
+        (folder / "owner.json").write_bytes(msgspec.json.encode({"name": name, "id": id}))
+    (folder / "broker.yaml").write_text(f"name: {name}\ndata_directory: .\n")
+    return str(folder / "broker.yaml")
+
+
+@pytest.mark.parametrize(
+    ("former", "later", "is_same"),
+    [
+        (("north", "1"), ("south", "2"), False),
+        (("north", "1"), ("north", "2"), False),
+        (("north", None), ("south", "2"), False),
+        (("north", "1"), ("renamed", "1"), True),
+        (("north", None), ("north", "2"), True),
+    ],
+)
+def test_force_replaces_only_a_backup_of_the_same_cluster(tmp_path, former, later, is_same):
+    file = tmp_path / "night.zip"
+    assert kittiwake("backup", str(file), "--config", stopped_cluster(tmp_path / "a", *former)).exit_code == 0
+    before = file.read_bytes()
+    result = kittiwake("backup", str(file), "--config", stopped_cluster(tmp_path / "b", *later), "--force")
+    assert (result.exit_code == 0, file.read_bytes() != before) == (is_same, is_same)
+    assert ("is a backup of another cluster, 'north'" in result.stderr) != is_same
+
+
+def test_force_keeps_another_programs_archive_and_replaces_a_truncated_one(tmp_path):
+    file = tmp_path / "night.zip"
+    words = "backup", str(file), "--config", stopped_cluster(tmp_path / "a", "north", "1"), "--force"
+    with zipfile.ZipFile(file, "w") as archive:
+        archive.writestr("thesis.txt", "years of work")
+    assert "not a backup of Kittiwake" in kittiwake(*words).stderr
+    file.write_bytes(file.read_bytes()[:40])
+    assert kittiwake(*words).exit_code == 0
+
+
 def test_an_edited_backup_cannot_name_another_output(tmp_path):
     (tmp_path / "a.yaml").write_bytes(with_data_directory(b"output: {path: /srv/other}"))
     assert load_config(tmp_path / "a.yaml").output.path == "output"
