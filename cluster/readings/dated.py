@@ -8,13 +8,12 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta, timezone
+from datetime import UTC, datetime, tzinfo
 from typing import Final
 
 from cluster.helpers.quantities import plural
-from cluster.payloads.reading_time import AHEAD_S, TIME, reading_time_s
-from cluster.readings.source import Publication, Readings, ReadingsError, ReadingsReport
-from cluster.readings.time_columns import seconds_in_file
+from cluster.payloads.reading_time import TIME, reading_time_s
+from cluster.readings.source import Publication, Readings, ReadingsReport
 from cluster.readings.times import Times, possible_orders, survey_times, time_text
 
 DISPLACED: Final = "time_in_file"
@@ -26,12 +25,12 @@ class DatedReadings:
 
     Args:
         surveyed: The format of the source's timestamps, or None to change nothing.
-        is_strict: Whether an ambiguous date that the survey has not seen raises ReadingsError, or stays as it is.
+
+    Iteration raises ReadingsError at an ambiguous date that the survey has not seen.
     """
 
-    def __init__(self, source: Readings, surveyed: Times | None, is_strict: bool = True) -> None:
+    def __init__(self, source: Readings, surveyed: Times | None) -> None:
         self._source = source
-        self._is_strict = is_strict
         self.surveyed = surveyed
         self.seen: Times | None = None
         """The timestamps of the current or most recent pass."""
@@ -58,49 +57,40 @@ class DatedReadings:
 
     def _dated(self, surveyed: Times) -> Iterator[Publication]:
         seen = self.seen = Times(surveyed.attribute, surveyed.order, surveyed.zone, surveyed.more)
-        seen.doubts, self._oddities = surveyed.doubts, Counter()
+        seen.overrides_zone, self._oddities = surveyed.overrides_zone, Counter()
         is_elsewhere = TIME not in (seen.attribute, *seen.more) and not surveyed.is_counter(surveyed.last)
         for reading in self._source:
             value = seen.value(reading)
             if seen.order is None and isinstance(value, str) and len(possible_orders(value)) > 1:
                 # The survey ended before this date, as it may in a pipe. The date settles the order, or is refused.
-                try:
-                    late = survey_times([{seen.name: value}], seen.name)
-                    seen.order, seen.doubts = late.order, seen.doubts + late.doubts
-                except ReadingsError:
-                    if self._is_strict:
-                        raise
-                    self._oddities["with an ambiguous date, published as written; use --dates"] += 1
-                    yield reading
-                    continue
+                seen.order = survey_times([{seen.name: value}], seen.name).order
             at = seen.add(value)
             if at is not None and not seen.is_counter(at) and reading_time_s(reading, math.inf) != at:
                 if is_elsewhere and TIME in reading:
                     self._oddities[f"whose own attribute {TIME} is renamed to {DISPLACED}"] += 1
                     reading[DISPLACED] = reading[TIME]
                 reading[TIME] = time_text(at)
-                if seen.zone is not UTC and 0 < at < time.time():
-                    local = datetime.fromtimestamp(at, seen.zone)
-                    if local.replace(fold=1).timestamp() != at:
-                        self._oddities["in an hour that the clock repeats, taken as its first"] += 1
-                    elif seconds_in_file(value, seen.order, timezone(local.utcoffset() or timedelta())) != at:
-                        self._oddities["in an hour that the clock skips; check --timezone"] += 1
+                if _is_repeated(at, seen.zone):
+                    self._oddities["in an hour that the clock repeats, taken as its first"] += 1
             yield reading
 
     def remarks(self) -> Iterator[str]:
-        """Describe the most recent pass: its first and last time, and the readings whose time a broker cannot use."""
+        """Describe the most recent pass: its first and last time, and how the times were read."""
         if (seen := self.seen) is None:
             return
-        as_new = "a broker dates such readings by their arrival"
         if seen.is_counter(seen.last):
+            as_new = "a broker dates such readings by their arrival"
             yield f"time:    {seen.name} counts from {seen.first:.11g} to {seen.last:.11g}, which is no date; {as_new}"
         elif seen.count:
             how = (seen.name, seen.order, f"taken as {seen.zone}" * seen.lacks_zone)
             yield f"time:    {seen.span} ({', '.join(filter(None, how))})"
-        yield from (f"warning: {doubt}" for doubt in seen.doubts)
-        if missing := seen.readings - seen.count:
-            example = f", such as {seen.example!r}" if seen.unread else ""
-            yield f"warning: {plural(missing, 'reading')} without a valid time{example}; {as_new}"
-        if seen.last > time.time() + AHEAD_S:
-            yield f"warning: some times are over an hour in the future; {as_new}. For local times, use --timezone"
+        if seen.overrides_zone:
+            yield f"warning: --timezone is not used, because the header states {seen.zone}"
         yield from (f"warning: {plural(count, 'reading')} {what}" for what, count in self._oddities.items())
+
+
+def _is_repeated(at: float, zone: tzinfo) -> bool:
+    """Return whether the zone's clocks show this time again, because summer time ends."""
+    if zone is UTC or not 0 < at < time.time():
+        return False
+    return datetime.fromtimestamp(at, zone).replace(fold=1).timestamp() != at

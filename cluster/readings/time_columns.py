@@ -23,6 +23,8 @@ DATE_OR_CLOCK: Final = r"\s*\d+(?:[-/.]\w+[-/.]|:)\d.*"
 """Matches a cell that begins like a date or a time of day, whether or not it can be read."""
 DIGITS: Final = re.compile(r"((?:19|20)\d\d|\d\d)(\d\d)(\d\d)(\d\d)?(\d\d)?(\d\d)?", re.ASCII)
 """Matches a date without separators, such as 2026013122."""
+SERIAL_DATES: Final = (29_221, 73_051)
+"""The years 1980 to 2099 as spreadsheets count them: in days since 30 December 1899."""
 
 _PARTS: Final = ("year|yyyy|yy|yr", "month|mm|mo", "day|dd|dy", "hour|hh|hr|hora", "minute|min|mm|mn", "second|sec|ss")
 _AFFIX: Final = "(?:utc|gmt|local|unix|iso)?"
@@ -101,11 +103,10 @@ def _usual_columns(head: Sequence[Publication], cells: Publication, own: str) ->
         if not (name := next((name for name in named(pattern, r"\d+") if name not in parts), "")):
             break
         # Some of these names also stand for the relative humidity, a minimum, and millimetres of rain.
-        if (
-            (is_time_name(name, "hr") and ((dates and not is_repeated) or _largest(head, name) > 24))
-            or (is_time_name(name, "min") and named("max"))
-            or (name == "mm" and is_time_name(parts[-1], "hour|hora"))
-        ):
+        if is_time_name(name, "min") and named("max"):
+            break
+        may_be_humidity = is_time_name(name, "hr") and ((dates and not is_repeated) or _largest(head, name) > 24)
+        if may_be_humidity or (name == "mm" and is_time_name(parts[-1], "hour|hora")):
             others = ["+".join((*parts, name))]
             break
         parts.append(name)
@@ -119,9 +120,25 @@ def _usual_columns(head: Sequence[Publication], cells: Publication, own: str) ->
         clocks.sort(key=lambda name: zone_in(name) != zone_in(day[0]))
         anywhere = [name for name in cells if is_repeated and CLOCK.fullmatch(str(cells[name]))]  # named after its zone
         return day + (clocks[:1] or parts[len(day) :] or odd[:1] or anywhere[:1]), [] if clocks else others
-    # Under any other name, a constant may be the time of a boot, and a plain number may be a meter's count.
-    dates = [name for name in cells if _is_date(cells[name]) and len({one.get(name) for one in head} - {None}) > 1]
-    return dates + clocks[:1] if len(dates) == 1 and has_time_of_day(cells[dates[0]]) != bool(clocks) else [own], []
+    dates = changing_dates(head)
+    if len(dates) == 1 and has_time_of_day(cells[dates[0]]) != bool(clocks):
+        return dates + clocks[:1], []
+    # A spreadsheet's serial numbers are chosen so that they are refused, instead of being overlooked.
+    serials = [name for name in named(_NAME) if own not in cells and _is_serial(cells[name])]
+    return serials[:1] or [own], []
+
+
+def changing_dates(head: Sequence[Publication]) -> list[str]:
+    """Return the columns that may hold the time whatever their names are.
+
+    A constant may be the time of a boot, and a plain number may be a meter's count, so neither is among them.
+    """
+    dates = [name for name, value in first_values(head).items() if _is_date(value)]
+    return [name for name in dates if len({one.get(name) for one in head} - {None}) > 1]
+
+
+def _is_serial(value: Value) -> bool:
+    return isinstance(value, int | float) and SERIAL_DATES[0] <= value < SERIAL_DATES[1]
 
 
 def _largest(head: Sequence[Publication], name: str) -> float:

@@ -11,18 +11,17 @@ from typing import Final
 
 from cluster.helpers.timestamps import DATE, EARLIEST, ORDERS, Order, form_of, iso_text
 from cluster.language.normal import Value
-from cluster.payloads.reading_time import COUNTER_MAX, TIME
+from cluster.payloads.reading_time import AHEAD_S, COUNTER_MAX, TIME, reading_time_s
 from cluster.readings import time_columns as columns
 from cluster.readings.source import Publication, ReadingsError
-from cluster.readings.time_columns import CLOCK, DIGITS, joined, seconds_in_file
+from cluster.readings.time_columns import CLOCK, DIGITS, SERIAL_DATES, joined, seconds_in_file
 
 DAY_S: Final = 86_400
 HEAD_READINGS: Final = 1_000
 """The number of readings in which the columns of the time are looked for."""
 PRINTABLE_S: Final = 6 * 10**10
 """Timestamps are clamped to plus or minus this value for printing, because `datetime` has a limited range."""
-SERIAL_DATES: Final = (29_221, 73_051)
-"""The years 1980 to 2099 as spreadsheets count them: in days since 30 December 1899."""
+IGNORE: Final = "To ignore the times, use --time-attribute ''"
 
 
 class NoDatesError(ReadingsError):
@@ -62,8 +61,12 @@ class Times:
     """Whether the first timestamp depends on `zone`."""
     steps_s: float = 0.0
     """The sum of the distances between consecutive timestamps."""
-    doubts: tuple[str, ...] = ()
-    """Other possible meanings of the dates, which the user should hear of."""
+    overrides_zone: bool = False
+    """Whether `zone` is from the header, although the user has given one too."""
+    undated: tuple[int, Value] | None = None
+    """The number and the timestamp of the first reading whose time is missing, invalid, or from an unset clock."""
+    skipped: tuple[int, Value] | None = None
+    """The same for the first local time that does not exist in `zone`, because summer time begins."""
     _previous: float = -math.inf  # the previous valid timestamp
 
     @property
@@ -79,6 +82,31 @@ class Times:
         """Return whether a timestamp counts from a start of its own, as an uptime does."""
         return self.form == "seconds" and abs(at) < COUNTER_MAX
 
+    def fault(self) -> str:
+        """Return why a broker would store some of the readings under a wrong time, and the remedy, or ""."""
+        if not self.count or self.is_counter(self.last):
+            return ""
+        if self.undated is not None:
+            number, value = self.undated
+            if value is None:
+                return f"reading {number:,} has no {self.name}, unlike others; add it, or delete the row. {IGNORE}"
+            return (
+                f"{self.name} of reading {number:,} is {value!r}, which is no valid time; correct it, or delete the "
+                f"row. {IGNORE}"
+            )
+        if self.skipped is not None:
+            number, value = self.skipped
+            return (
+                f"{self.name} of reading {number:,} is {value!r}, which the clocks of {self.zone} skip; for a clock "
+                "without summer time, use a fixed zone, such as --timezone Etc/GMT-1 for UTC+1"
+            )
+        if self.last > time.time() + AHEAD_S:
+            return (
+                f"{self.name} runs until {time_text(self.last)}, which is over an hour in the future; for local times, "
+                f"use --timezone. {IGNORE}"
+            )
+        return ""
+
     def value(self, publication: Publication) -> Value:
         value = publication.get(self.attribute)
         return joined([value, *map(publication.get, self.more)]) if self.more else value
@@ -92,6 +120,8 @@ class Times:
         """Add one reading's timestamp to the totals. Return its Unix time, or None if it cannot be parsed."""
         self.readings += 1
         at = seconds_in_file(value, self.order, self.zone)
+        if self.undated is None and (at is None or _is_from_unset_clock(at)):
+            self.undated = self.readings, value
         if at is None:
             self.unread += value is not None
             self.example = value if self.example is None else self.example
@@ -99,6 +129,8 @@ class Times:
         if not self.count:
             self.form = "text" if self.order == "year-first" else form_of(value)
             self.lacks_zone = at != seconds_in_file(value, self.order, timezone.max)
+        if self.skipped is None and self._is_skipped(value, at):
+            self.skipped = self.readings, value
         self.steps_s += abs(at - self._previous) if self.count else 0
         self.count += 1
         self.first = min(self.first, at)
@@ -106,6 +138,16 @@ class Times:
         self.ascending = self.ascending and at >= self._previous
         self._previous = at
         return at
+
+    def _is_skipped(self, value: Value, at: float) -> bool:
+        if isinstance(self.zone, timezone) or not 0 < at < PRINTABLE_S:
+            return False
+        offset = datetime.fromtimestamp(at, self.zone).utcoffset() or timedelta()
+        return seconds_in_file(value, self.order, timezone(offset)) != at
+
+
+def _is_from_unset_clock(at: float) -> bool:
+    return at < COUNTER_MAX and reading_time_s({TIME: time_text(at)}, math.inf) == math.inf
 
 
 def time_text(at: float) -> str:
@@ -156,12 +198,30 @@ def survey_times(
     if times.order is None and times.form not in ("", "text"):
         _check_numbers(times)
     if times.lacks_zone:
-        times.doubts += tuple(f"if the time is in {other}, use {columns.flag_for([other])}" for other in others)
-        if stated and zone:
-            times.doubts += (f"--timezone is not used, because the header states {stated}",)
-        elif not (stated or zone) and (words := columns.unknown_zone(header, columns.first_values(head))):
-            times.doubts += (f"the file says {words!r}, but its times are taken as UTC; use --timezone",)
+        # Whoever names the zone of a local time has chosen that column over one in UTC.
+        _check_other_columns(times, head, [other for other in others if not (zone and columns.zone_in(other))])
+        times.overrides_zone = bool(stated and zone)
+        if not (stated or zone) and (words := columns.unknown_zone(header, columns.first_values(head))):
+            raise ReadingsError(
+                f"the file says {words!r}, so {times.name} may not be in UTC. Specify its zone, such as --timezone "
+                "Europe/Madrid or --timezone UTC"
+            )
     return times
+
+
+def _check_other_columns(times: Times, head: list[Publication], others: list[str]) -> None:
+    """Refuse a file in which other columns could hold the time as well, and would give other times."""
+    for other in others:
+        first, *more = [other] if other in columns.first_values(head) else other.split("+")
+        stated = columns.zone_in(other)
+        rival = Times(first, times.order, stated or times.zone, tuple(more))
+        pairs = [(times.at(one), rival.at(one)) for one in head if rival.value(one) is not None]
+        if all(theirs is not None for _, theirs in pairs) and any(own != theirs for own, theirs in pairs):
+            keep = "--timezone for the local time" if stated else columns.flag_for([times.name])
+            raise ReadingsError(
+                f"the time may be in {times.name} or in {other}, which differ. "
+                f"Use {columns.flag_for([other])}, or {keep}"
+            )
 
 
 def possible_orders(value: Value) -> tuple[Order, ...]:
@@ -190,8 +250,8 @@ def _settled(rivals: dict[Order, Times], example: str) -> Times:
         # The year is usually last. But if it is first, each new day looks like a new year.
         if year.count > times.count or times.last > tomorrow or times.steps_s > 10 * year.steps_s + DAY_S:
             why = f"the file runs from {times.span} with the year last, but from {year.span} with the year first"
-        elif times.steps_s < DAY_S and times.first != year.first:
-            times.doubts = (f"if {example!r} begins with the year, use --dates year-first",)
+        elif year.steps_s < DAY_S and times.first != year.first:
+            why = "nothing else in the file distinguishes the day from the year"
     if why:
         flags = ", ".join(f"--dates {one.order}" for one in (day, month, year) if one is not None and one.count)
         raise ReadingsError(f"{times.name} is {example!r}, and {why}. Specify which comes first: {flags}")
@@ -203,12 +263,10 @@ def _check_numbers(times: Times) -> None:
     if SERIAL_DATES[0] <= times.first <= times.last < SERIAL_DATES[1]:
         # They are not converted, because they could also count seconds.
         date = (datetime(1899, 12, 30) + timedelta(days=times.first)).date()
-        why = (
+        raise ReadingsError(
             f"{times.name} is {times.first:.11g}, which is {date} in a spreadsheet but 1970-01-01 as a Unix time; "
             "export the column as dates in ISO 8601, or as Unix times. If it counts seconds, use --dates unix"
         )
-        is_days = 0 < times.steps_s < 0.1 * (times.count - 1)  # the seconds of a day have larger steps
-        raise ReadingsError(why) if is_days else NoDatesError(why, has_attribute=True)
     if times.first > time.time() + 5 * 365 * DAY_S or (times.form != "seconds" and times.last < EARLIEST):
         raise ReadingsError(
             f"{times.name} runs from {times.span} as a Unix time, which is implausible. Use --dates year-first if "
@@ -224,7 +282,8 @@ def _no_times(times: Times, head: list[Publication], asked: str) -> ReadingsErro
     flag = near[:1] + [times.name] * bool(near and is_clock and not columns.has_time_of_day(cells[near[0]]))
     hint = f"; it may be in {' or '.join(near[:3])}: {columns.flag_for(flag)}" if near else ""
     why = f"{times.name} is not a timestamp, for example {example!r}" if times.unread else f"no reading has {asked}"
-    if asked != TIME or (sum(map(str.isdecimal, example)) >= 4 and not is_clock):
+    is_misread = asked != TIME or is_clock or sum(map(str.isdecimal, example)) >= 4
+    if is_misread or columns.changing_dates(head):
         hint += "; export the times in ISO 8601" * bool(times.unread)
-        return ReadingsError(f"{why}{hint}. To ignore the times, use --time-attribute ''")
+        return ReadingsError(f"{why}{hint}. {IGNORE}")
     return NoDatesError(why + (hint or "; see --time-attribute"), has_attribute=bool(times.unread))

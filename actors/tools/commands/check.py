@@ -118,6 +118,8 @@ def check(
     counts = count(parsed, readings, sees_all=rule is not None)
     for remark in readings.remarks():
         click.echo(remark, err=True)
+    if readings.seen is not None and (fault := readings.seen.fault()):
+        click.echo(f"warning: `replay` refuses the file: {fault}", err=True)
     share = f" ({100 * counts.matching / counts.readings:.3g} %)" if counts.readings else ""
     click.echo(f"matches: {counts.matching:,} of {plural(counts.readings, 'reading')}{share}")
     # The filter's misfits are shown only to explain why nothing matched. A rule's are shown in any case.
@@ -151,7 +153,7 @@ def _dated(source: Readings, timing: TimeOptions, rule: ParsedRule | None) -> Da
     """Return the readings with their times. Unusable times are an error only if the rule depends on them."""
     times = None
     try:
-        times = timing.survey(source, is_whole=rule is not None)
+        times = timing.survey(source, 0 if rule is None else None)
     except NoDatesError as error:
         if rule is not None and rule.at is None:
             if error.has_attribute:
@@ -160,7 +162,7 @@ def _dated(source: Readings, timing: TimeOptions, rule: ParsedRule | None) -> Da
     except ReadingsError as error:
         if isinstance(error, UndecodableError) or (rule is not None and rule.at in (None, "time")):
             raise
-        click.echo(f"warning: {error}", err=True)
+        click.echo(f"warning: `replay` refuses the file: {error}", err=True)
     if rule is not None and times is not None and rule.at == times.attribute != "time" and (times.order or times.more):
         click.echo(f"warning: a rule cannot read the dates in {rule.at}; write `at time`", err=True)
     return DatedReadings(source, times)

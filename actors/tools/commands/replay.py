@@ -1,5 +1,6 @@
 """`kittiwake replay`: publishes readings from files, paced by their timestamps or at full speed."""
 
+import contextlib
 import itertools
 import os
 import sys
@@ -23,6 +24,7 @@ from cluster.client import Acknowledge
 from cluster.errors import RejectedError
 from cluster.helpers.quantities import duration_text, plural
 from cluster.readings import FORMATS, CityGenerator, MadridYear, Readings, ReadingsReport, TableOptions, open_readings
+from cluster.readings.contents import STDIN
 from cluster.readings.dated import DatedReadings
 from cluster.readings.generator import last_year
 from cluster.readings.ordering import by_time
@@ -95,11 +97,11 @@ def replay(
     replays the last year of a fictional city at one hour per second, which takes about 2.5 hours.
 
     Each reading is published with the time that PATH gives it, as `time`, and the first and last time are printed.
-    Ambiguous dates are published as written, with a warning. With --speed or an option for times, they are refused.
+    If its times are unclear, nothing is published, and the error names the remedy.
 
-    With --speed 3600, one hour of readings takes one second, oldest first. A reading without a timestamp is sent with
-    the previous reading. The CSV format is detected from the first 8 MiB (1 MiB of stdin) and reported. Unusable input
-    is listed on stderr at the end. Exit code 1 if a line was invalid or a reading was refused.
+    With --speed 3600, one hour of readings takes one second, oldest first. The CSV format is detected from the first
+    8 MiB (1 MiB of stdin) and reported. Unusable input is listed on stderr at the end. Exit code 1 if a line was
+    invalid or a reading was refused.
 
     \b
     kittiwake replay demo
@@ -116,8 +118,10 @@ def replay(
     else:
         readings = open_readings(path, format, table)
         show_form(readings)
-    dated = _dated(readings, timing, is_paced=speed is not None, is_limited=limit is not None)
-    times = None if speed is None or getattr(readings, "once", False) else dated.times
+    name, is_pipe = "stdin" if path == STDIN else path, getattr(readings, "once", False)
+    with _naming(name):
+        dated = _dated(readings, timing, limit, is_paced=speed is not None)
+    times = None if speed is None or is_pipe else dated.times
     if speed is not None and times is not None and dated.surveyed is not None and times.count:
         click.echo(describe_pace(dated.surveyed, speed), err=True)
     outcome = ReplayOutcome()
@@ -130,7 +134,7 @@ def replay(
                 return outcome.handed / total if total else readings.fraction
 
             ordered = dated if times is None or times.ascending else by_time(dated, times.at)
-            shown = _shown(ordered, outcome, done, limit, bar.update)
+            shown = _shown(_until_unclear(dated, name) if is_pipe else ordered, outcome, done, limit, bar.update)
             source = shown if speed is None else paced(shown, speed, (dated.times or Times(timing.attribute)).at)
             async with connected(client) as connection:
                 try:
@@ -176,22 +180,40 @@ def _report_outcome(report: ReadingsReport, outcome: ReplayOutcome, seconds: flo
     click.echo(f"{plural(published, 'reading')} published in {seconds:.1f} s, {rate:,.0f} a second", err=True)
 
 
-def _dated(readings: Readings, timing: TimeOptions, *, is_paced: bool, is_limited: bool) -> DatedReadings:
-    """Return the readings with their times. Raises ReadingsError if an option needs dates that are unclear."""
+def _dated(readings: Readings, timing: TimeOptions, limit: int | None, *, is_paced: bool) -> DatedReadings:
+    """Return the readings with their times. Raises ReadingsError if a reading would be stored under a wrong time."""
     if isinstance(readings, CityGenerator | MadridYear) and timing.attribute == "time":
         return DatedReadings(readings, Times("time"))  # known to be whole seconds in ascending order
-    is_strict = is_paced or timing != TimeOptions("time", None, None)  # whether the user has asked for the times
     try:
-        return DatedReadings(readings, timing.survey(readings, is_whole=is_paced or not is_limited), is_strict)
+        times = timing.survey(readings, None if is_paced else limit)  # pacing sorts the whole file
     except NoDatesError as error:
         if is_paced and not getattr(readings, "once", False):  # a pipe's later readings may have times
             raise ReadingsError(f"--speed has no times to follow: {error}") from error
         click.echo(f"the readings get the time of the replay: {error}", err=True)
+        return DatedReadings(readings, None)
+    if times is not None and (fault := times.fault()):
+        raise ReadingsError(fault)
+    return DatedReadings(readings, times)
+
+
+def _until_unclear(dated: DatedReadings, name: str) -> Iterator[Publication]:
+    """Yield a pipe's readings, which cannot be scanned first. Raises ReadingsError before one with an unclear time."""
+    with _naming(name):
+        for reading in dated:
+            if dated.seen is not None and (fault := dated.seen.fault()):
+                raise ReadingsError(fault)
+            yield reading
+
+
+@contextlib.contextmanager
+def _naming(name: str) -> Iterator[None]:
+    """Add the source's name to an error about its times."""
+    try:
+        yield
+    except UndecodableError:  # which has the name and the line already
+        raise
     except ReadingsError as error:
-        if is_strict or isinstance(error, UndecodableError):
-            raise
-        click.echo(f"warning: the readings are published as they are written: {error}", err=True)
-    return DatedReadings(readings, None)
+        raise ReadingsError(f"{name}: {error}") from error
 
 
 def describe_pace(times: Times, speed: float) -> str:

@@ -24,17 +24,18 @@ class TimeOptions(NamedTuple):
     order: Order | None
     zone: tzinfo | None
 
-    def survey(self, readings: Readings, *, is_whole: bool) -> Times | None:
+    def survey(self, readings: Readings, limit: int | None) -> Times | None:
         """Detect the timestamps' format and range. Return None for `--time-attribute ''`. Raises ReadingsError.
 
         Args:
-            is_whole: Whether to scan more than the first SAMPLE_READINGS. Of a pipe, only the first part is scanned.
+            limit: How many readings must be scanned, or None for all. At least SAMPLE_READINGS are, but of a pipe only
+                the first part.
         """
         if not self.attribute:
             return None
         if isinstance(readings, CsvFile | JsonLinesFile) and readings.once:
             readings = readings.sample()
-        scanned = itertools.islice(_announced(readings), None if is_whole else SAMPLE_READINGS)
+        scanned = itertools.islice(_announced(readings), None if limit is None else max(limit, SAMPLE_READINGS))
         return survey_times(scanned, *self, readings.form.units if isinstance(readings, CsvFile) else None)
 
 

@@ -18,7 +18,7 @@ from cluster.client import connect
 from cluster.config import Config, OutputSettings
 from cluster.errors import KittiwakeError
 from cluster.helpers.quantities import plural
-from cluster.readings import CityGenerator, Readings, TableOptions, open_readings
+from cluster.readings import CityGenerator, MadridYear, Readings
 from cluster.readings.generator import READINGS_AN_HOUR
 from cluster.readings.reading import MADRID_COLUMNS
 from cluster.readings.times import Times
@@ -64,7 +64,7 @@ def city_year(data: str | None, encoding: str | None = None) -> Readings:
     """
     if data is None:
         return CityGenerator(365 * 24 * READINGS_AN_HOUR)
-    return open_readings(data, table=TableOptions(encoding=encoding))
+    return MadridYear(data, encoding)
 
 
 async def go_on(

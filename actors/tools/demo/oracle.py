@@ -15,7 +15,7 @@ import sys
 import msgspec
 
 from cluster.language import parse
-from cluster.readings import CityGenerator, Readings, TableOptions, open_readings
+from cluster.readings import CityGenerator, MadridYear, Readings
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -30,7 +30,7 @@ class Source(msgspec.Struct, frozen=True):
         """Open the readings. Raises ReadingsError."""
         if self.path is None:
             return CityGenerator(self.count if self.limit is None else self.limit)
-        return open_readings(self.path, table=TableOptions(encoding=self.encoding))
+        return MadridYear(self.path, self.encoding)
 
 
 class Task(msgspec.Struct, frozen=True):

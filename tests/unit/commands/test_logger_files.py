@@ -3,15 +3,18 @@
 import io
 import json
 import re
+import shlex
 
 import pytest
 from click.testing import CliRunner
 
 import cluster.client
 from actors.cli import main
+from actors.tools.demo.city import city_year
+from actors.tools.demo.oracle import Source
 from cluster.helpers.timestamps import iso_text
 from cluster.payloads.reading_time import reading_time_s
-from cluster.readings import CsvFile
+from cluster.readings import CsvFile, ReadingsError
 from tests.support.clients.fake_broker import FakeBroker
 
 NIGHT = ("2026-03-14T23:00:00Z", "2026-03-15T00:00:00Z")
@@ -89,7 +92,7 @@ LAYOUTS = {
     "an offset twice": ("time,tz,t\n2026-03-15T00:00+01:00,+01:00,1.5\n2026-03-15T00:00Z,+01:00,2.5\n",),
     "UTC and an offset": ("time_utc,utc_offset,t\n2026-03-14 23:00,+01:00,1.5\n2026-03-15 00:00,+01:00,2.5\n",),
     "a minimum": ("Date,Hour,Min,Max,t\n2026-03-14,23,7,12,1.5\n2026-03-15,0,9,13,2.5\n",),
-    "rain": ("Date,Hour,mm,t\n2026-03-14,23,7,1.5\n2026-03-15,0,9,2.5\n",),
+    "rain": ("Date,Hour,mm,t\n2026-03-14,23,7,1.5\n2026-03-15,0,9,2.5\n", "--time-attribute", "Date+Hour"),
     "local time and UTC": (
         "Local time,UTC time,t\n2026-03-15 00:00,2026-03-14 23:00,1.5\n2026-03-15 01:00,2026-03-15 00:00,2.5\n",
     ),
@@ -145,8 +148,8 @@ def test_doubtful_times_are_refused_where_they_matter(run, broker, cells, said):
     assert run(text, "replay", "FILE", "--time-attribute", "").exit_code == 0
     for path in ("FILE", "-"):
         done = run(text, "replay", path)
-        assert (done.exit_code, said in done.stderr) == (0, True)
-    assert tuple(str(one["time"]) for _, _, one in broker.published) == 3 * cells
+        assert (done.exit_code, said in done.stderr) == (1, True)
+    assert tuple(str(one["time"]) for _, _, one in broker.published) == cells
 
 
 @pytest.mark.parametrize(
@@ -167,45 +170,80 @@ def test_what_needs_no_conversion_is_published_as_written(run, broker, reading):
 @pytest.mark.parametrize(
     ("text", "options", "said"),
     [
-        ("time,t\n14.03.2026,1\nsoon,2\n,3\n", [], "2 readings without a valid time, such as 'soon'"),
-        ("time,t\n2027-06-01,1\n", [], "over an hour in the future"),
         ("time,t\n0,1\n60,2\n", [], "time counts from 0 to 60, which is no date"),
-        ("time,t\n08:00,1\n09:00,2\n", [], "the readings get the time of the replay"),
-        ("time,t\n26/03/14 10:00,1\n", [], "if '26/03/14 10:00' begins with the year, use --dates year-first"),
         (
             "time,t\n2026-10-25 02:30,1\n",
             ["--timezone", "Europe/Madrid"],
             "1 reading in an hour that the clock repeats",
         ),
-        ("time,t\n29/03/2026 02:30,1\n", ["--timezone", "Europe/Berlin"], "1 reading in an hour that the clock skips"),
-        ("Time (CET),t\n2026-03-14 08:00,1\n", [], "says 'CET', but its times are taken as UTC; use --timezone"),
-        ("time,UTC offset\n2026-03-14 08:00,1\n", [], "says 'UTC offset 1', but its times are taken as UTC"),
         ("Time (UTC),t\n2026-03-14 08:00,1\n", ["--timezone", "Europe/Berlin"], "--timezone is not used"),
-        ("time,time_utc\n2026-03-14 08:00,2026-03-14 07:00\n", [], "use --time-attribute time_utc"),
-        ("Fecha,HR\n2026-03-14,20\n2026-03-15,18\n", [], "15T00:00:00Z (Fecha, taken as UTC)\nwarning: if the time"),
+        ("time,time_utc\n2026-03-14 08:00,2026-03-14 08:00\n", [], "14T08:00:00Z (time, taken as UTC)"),
+        ("time,t\n1985-03-14,1\n2026-03-14,2\n", [], "1985-03-14T00:00:00Z to 2026-03-14"),
         ("Fecha,HR\n2026-03-14,20\n2026-03-14,55\n", [], "14T00:00:00Z (Fecha, taken as UTC)"),
         ("time,at\n12,14.03.2026\n", ["--time-attribute", "at"], "time is renamed to time_in_file"),
     ],
 )
-def test_a_time_that_may_be_wrong_is_reported(run, text, options, said):
+def test_the_times_that_were_used_are_reported(run, text, options, said):
     done = run(text, "replay", "FILE", *options)
     assert done.exit_code == 0
     assert said in done.stderr
 
 
-@pytest.mark.parametrize(
-    ("text", "said"),
-    [
-        ("a,b\n2026-03-14 22:00,2026-03-14 23:00\n2026-03-14 23:00,2026-03-15 00:00\n", "a or b: --time-attribute a"),
-        ("time,t\n36000,1\n36060,2\n", "If it counts seconds, use --dates unix"),
-    ],
-)
-def test_a_file_without_a_clear_time_is_refused_only_if_paced(run, broker, text, said):
-    done = run(text, "replay", "FILE", "--speed", "1e12")
-    assert (done.exit_code, said in done.stderr, broker.published) == (1, True, [])
-    done = run(text, "replay", "FILE")
+UNCLEAR = {
+    "day or month": ("time,t\n02/03/2026 10:00,1\n03/03/2026 10:00,2\n", "'02/03/2026 10:00'", "--dates day-first"),
+    "year or day": ("time,t\n26/03/14 10:00,1\n", "'26/03/14 10:00'", "--dates year-first"),
+    "serial hours": ("Time,t\n46095.41,1\n46095.45,2\n", "2026-03-14 in a spreadsheet", "--dates unix"),
+    "serial days": ("Date,t\n46095,1\n46096,2\n", "2026-03-14 in a spreadsheet", "--dates unix"),
+    "serial timestamps": ("Timestamp,t\n46095.5,1\n46096.5,2\n", "2026-03-14 in a spreadsheet", "--dates unix"),
+    "minutes or rain": ("Date,Hour,mm\n2026-03-14,23,7\n", "Date+Hour+mm", "--time-attribute Date+Hour"),
+    "two columns": ("a,b\n2026-03-14,2026-03-15\n2026-03-15,2026-03-16\n", "a or b", "--time-attribute a"),
+    "hour or humidity": ("Fecha,HR\n2026-03-14,20\n2026-03-15,18\n", "Fecha+HR", "--time-attribute Fecha"),
+    "local or UTC": ("time,time_utc\n2026-03-14 08:00,2026-03-14 07:00\n", "time_utc", "--time-attribute time_utc"),
+    "local beside UTC": ("time,time_utc\n2026-03-14 08:00,2026-03-14 07:00\n", "time_utc", "--timezone CET"),
+    "a zone's name": ("Time (CET),t\n2026-03-14 08:00,1\n", "says 'CET'", "--timezone CET"),
+    "a zone's column": ("time,UTC offset\n2026-03-14 08:00,1\n", "says 'UTC offset 1'", "--timezone CET"),
+    "no date": ("time,t\n08:00,1\n09:00,2\n", "'08:00'", "--time-attribute ''"),
+    "a word": ("time,t\n14.03.2026,1\nsoon,2\n", "reading 2 is 'soon'", "--time-attribute ''"),
+    "an empty cell": ("time,t\n14.03.2026,1\n15.03.2026,2\n,3\n", "reading 3 has no time", "--time-attribute ''"),
+    "an unset clock": ("time,t\n1970-01-01 00:05,1\n2026-03-14 08:00,2\n", "reading 1 is '1970", "--time-attribute ''"),
+    "the future": ("time,t\n2027-06-01,1\n", "2027-06-01T00:00:00Z", "--time-attribute ''"),
+}
+
+
+@pytest.mark.parametrize("source", ["FILE", "-"])
+@pytest.mark.parametrize(("text", "said", "remedy"), UNCLEAR.values(), ids=UNCLEAR)
+def test_unclear_times_are_refused_before_anything_is_published(run, broker, source, text, said, remedy):
+    done = run(text, "replay", source)
+    assert (done.exit_code, broker.published) == (1, [])
+    for words in ("log.txt: " if source == "FILE" else "stdin: ", said, remedy.removesuffix(" CET")):
+        assert words in done.stderr
+    assert run(text, "replay", source, *shlex.split(remedy)).exit_code == 0
+    assert len(broker.published) == text.count("\n") - 1
+
+
+@pytest.mark.parametrize(("text", "said", "remedy"), UNCLEAR.values(), ids=UNCLEAR)
+def test_check_names_what_replay_refuses(run, text, said, remedy):
+    done = run(text, "check", "t > 0", "--against", "FILE")
     assert (done.exit_code, said in done.stderr) == (0, True)
-    assert [",".join(map(str, one.values())) for _, _, one in broker.published] == text.splitlines()[1:]
+
+
+def test_a_time_that_the_zone_does_not_have_is_refused(run, broker):
+    done = run("time,t\n28/03/2026 02:30,1\n29/03/2026 02:30,2\n", "replay", "FILE", "--timezone", "Europe/Berlin")
+    assert (done.exit_code, broker.published) == (1, [])
+    assert "reading 2 is '29/03/2026 02:30', which the clocks of Europe/Berlin skip" in done.stderr
+
+
+def test_the_scan_covers_all_readings_within_the_limit(run, broker, monkeypatch):
+    monkeypatch.setattr("actors.tools.commands.time_options.SAMPLE_READINGS", 1)
+    done = run("time,t\n2026-03-14,1\n2026-03-15,2\nsoon,3\n", "replay", "FILE", "--limit", "3")
+    assert (done.exit_code, broker.published) == (1, [])
+
+
+def test_the_demo_refuses_a_table_whose_times_it_would_not_convert(tmp_path):
+    (tmp_path / "a.csv").write_text("time,t\n02/03/2026 10:00,1\n")
+    for opened in (Source(str(tmp_path / "a.csv")).open, lambda: city_year(str(tmp_path / "a.csv"))):
+        with pytest.raises(ReadingsError, match=r"estaciones\.csv"):
+            opened()
 
 
 @pytest.mark.parametrize("date", ["2026-03-14", "14.03.2026"])
@@ -221,11 +259,10 @@ def test_a_file_without_a_clear_time_is_refused_only_if_paced(run, broker, text,
         ("Hour", (10.25, 10.5)),
     ],
 )
-def test_an_unclear_time_of_day_is_reported_with_advice_that_works(run, broker, date, name, cells):
+def test_an_unclear_time_of_day_is_refused_with_advice_that_works(run, broker, date, name, cells):
     text = f"Date;{name};t\n" + "".join(f"{date};{cell};1\n" for cell in cells)
     done = run(text, "replay", "FILE")
-    assert (done.exit_code, [one[name] for _, _, one in broker.published]) == (0, list(cells))
-    broker.published.clear()
+    assert (done.exit_code, broker.published) == (1, [])
     assert re.search(r"--time-attribute Date(?!\+)", done.stderr)
     assert run(text, "replay", "FILE", "--time-attribute", "Date").exit_code == 0
     assert set(stored(broker)) == {("2026-03-14T00:00:00Z", 1)}
@@ -250,13 +287,16 @@ def test_a_pipe_is_sampled_beyond_its_header(monkeypatch, slow_pipe):
 
 def test_dates_after_a_pipes_first_part_have_one_order(run, broker, slow_pipe):
     text = "# a logger\ntime,t\n03/12/2026,1\n03/13/2026,2\n"
-    done = run(text, "replay", "-", "--timezone", "UTC")
-    assert (done.exit_code, "--dates month-first" in done.stderr, broker.published) == (1, True, [])
     done = run(text, "replay", "-")
-    assert (done.exit_code, "--dates" in done.stderr, broker.published[0][2]["time"]) == (0, True, "03/12/2026")
-    broker.published.clear()
+    assert (done.exit_code, "--dates month-first" in done.stderr, broker.published) == (1, True, [])
     assert run("# a logger\ntime,t\n03/13/2026,1\n04/01/2026,2\n", "replay", "-").exit_code == 0
     assert [one["time"][:10] for _, _, one in broker.published] == ["2026-03-13", "2026-04-01"]
+
+
+def test_a_pipe_ends_before_a_later_reading_without_a_time(run, broker, slow_pipe):
+    done = run("time,t\n2026-03-14,1\n2026-03-15,2\nsoon,3\n2026-03-16,4\n", "replay", "-")
+    assert (done.exit_code, [one["t"] for _, _, one in broker.published]) == (1, [1, 2])
+    assert "stdin: time of reading 3 is 'soon'" in done.stderr
 
 
 def test_a_clock_that_is_named_after_its_zone(run):
