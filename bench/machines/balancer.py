@@ -8,14 +8,7 @@ import time
 from bench.common.servers import START_S, find_program
 from bench.machines.clients import MQTT_PORT, SDK_PORT
 from bench.machines.hosts import PUBLIC_ADDRESS, Host
-from bench.machines.site import CONFIGS, Site
-
-
-def load_reload_script(site: Site) -> None:
-    """Enable the script that checks the servers after a reload, as "Give clients one address" says."""
-    path = site.image.parent / "haproxy.cfg"
-    path.write_text(path.read_text().replace("# lua-load /etc/haproxy/", f"lua-load {CONFIGS}/"))
-    reload(site)
+from bench.machines.site import Site
 
 
 def reload(site: Site) -> None:

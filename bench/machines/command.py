@@ -131,8 +131,6 @@ class Trial:
     def run(self) -> dict[str, Any]:
         site = self._site
         start_cluster(site)
-        if any(faults.KINDS[name].follows_reload for name in _kinds_in(self._options.plan or "") if name):
-            balancer.load_reload_script(site)
         captures = {
             "between_machines": Capture(f"tcp and not host {BRIDGE_ADDRESS}", MARKER),
             "to_postgresql": Capture(f"tcp port {site.postgres.address[1]}", MARKER),

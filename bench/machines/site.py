@@ -228,4 +228,4 @@ def _balancer_configuration(nodes: list[Host]) -> str:
     text = (CONFIGS / "haproxy.cfg").read_text().replace("bind :", f"bind {PUBLIC_ADDRESS}:")
     for example, node in zip(("10.0.0.11", "10.0.0.12", "10.0.0.13"), nodes, strict=True):
         text = text.replace(example, node.address)
-    return text.replace("maxconn 100000", "maxconn 9000")
+    return text.replace("/etc/haproxy/", f"{CONFIGS}/").replace("maxconn 100000", "maxconn 9000")

@@ -101,6 +101,7 @@ def haproxy(config: Config, sdk: int, mqtt: int, folder: Path, *, send: str = "s
         r"10\.0\.0\.(1\d):8883": rf"127.0.0.\1:{config.mqtt.port}",
         "port 7401": f"port {config.client_port.ready_port}",
         "maxconn 100000": "maxconn 200",
+        "lua-load /etc/haproxy/": f"lua-load {ROOT}/configs/",
         "send-proxy-v2": send,
     }.items():
         text, count = re.subn(old, new, text)

@@ -47,7 +47,7 @@ def write_configuration(folder, ports):
             "bind :": f"bind {LOOPBACK}:",
             "10.0.0.": "127.0.0.",
             "maxconn 100000": "maxconn 200",
-            "# lua-load /etc/haproxy/": "lua-load ",
+            "/etc/haproxy/": "",
         }.items():
             text = text.replace(old, new)
         (folder / name).write_text(text, encoding="utf-8")
