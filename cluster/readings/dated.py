@@ -12,6 +12,7 @@ from datetime import UTC, datetime, tzinfo
 from typing import Final
 
 from cluster.helpers.quantities import plural
+from cluster.helpers.timestamps import GPS_START_S
 from cluster.payloads.reading_time import TIME, reading_time_s
 from cluster.readings.source import Publication, Readings, ReadingsReport
 from cluster.readings.times import Times, possible_orders, survey_times, time_text
@@ -69,7 +70,9 @@ class DatedReadings:
                 if is_elsewhere and TIME in reading:
                     self._oddities[f"whose own attribute {TIME} is renamed to {DISPLACED}"] += 1
                     reading[DISPLACED] = reading[TIME]
-                reading[TIME] = time_text(at)
+                # A broker takes that midnight for a GPS receiver's without a fix, unless it is written as a plain day.
+                is_archived = at == GPS_START_S and seen.undated is None
+                reading[TIME] = time_text(at).partition("T")[0] if is_archived else time_text(at)
                 if _is_repeated(at, seen.zone):
                     self._oddities["in an hour that the clock repeats, taken as its first"] += 1
             yield reading

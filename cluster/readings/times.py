@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from itertools import chain, islice
 from typing import Final
 
-from cluster.helpers.timestamps import DATE, EARLIEST, ORDERS, Order, form_of, iso_text
+from cluster.helpers.timestamps import DATE, EARLIEST, GPS_START_S, ORDERS, Order, form_of, is_unset, iso_text
 from cluster.language.normal import Value
 from cluster.payloads.reading_time import AHEAD_S, COUNTER_MAX, TIME, reading_time_s
 from cluster.readings import time_columns as columns
@@ -120,7 +120,7 @@ class Times:
         """Add one reading's timestamp to the totals. Return its Unix time, or None if it cannot be parsed."""
         self.readings += 1
         at = seconds_in_file(value, self.order, self.zone)
-        if self.undated is None and (at is None or _is_from_unset_clock(at)):
+        if self.undated is None and (at is None or self._is_from_unset_clock(value, at)):
             self.undated = self.readings, value
         if at is None:
             self.unread += value is not None
@@ -145,9 +145,10 @@ class Times:
         offset = datetime.fromtimestamp(at, self.zone).utcoffset() or timedelta()
         return seconds_in_file(value, self.order, timezone(offset)) != at
 
-
-def _is_from_unset_clock(at: float) -> bool:
-    return at < COUNTER_MAX and reading_time_s({TIME: time_text(at)}, math.inf) == math.inf
+    def _is_from_unset_clock(self, value: Value, at: float) -> bool:
+        if at == GPS_START_S:  # an archive passes through this midnight, whereas a tracker jumps to it
+            return columns.has_time_of_day(value) and abs(at - self._previous) > DAY_S
+        return is_unset(at) and reading_time_s({TIME: time_text(at)}, math.inf) == math.inf
 
 
 def time_text(at: float) -> str:

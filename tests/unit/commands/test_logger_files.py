@@ -206,6 +206,7 @@ UNCLEAR = {
     "a word": ("time,t\n14.03.2026,1\nsoon,2\n", "reading 2 is 'soon'", "--time-attribute ''"),
     "an empty cell": ("time,t\n14.03.2026,1\n15.03.2026,2\n,3\n", "reading 3 has no time", "--time-attribute ''"),
     "an unset clock": ("time,t\n1970-01-01 00:05,1\n2026-03-14 08:00,2\n", "reading 1 is '1970", "--time-attribute ''"),
+    "an unset GPS": ("time,t\n2026-03-14 08:00,1\n1980-01-06 00:00,2\n", "reading 2 is '1980", "--time-attribute ''"),
     "the future": ("time,t\n2027-06-01,1\n", "2027-06-01T00:00:00Z", "--time-attribute ''"),
 }
 
@@ -231,6 +232,11 @@ def test_a_time_that_the_zone_does_not_have_is_refused(run, broker):
     done = run("time,t\n28/03/2026 02:30,1\n29/03/2026 02:30,2\n", "replay", "FILE", "--timezone", "Europe/Berlin")
     assert (done.exit_code, broker.published) == (1, [])
     assert "reading 2 is '29/03/2026 02:30', which the clocks of Europe/Berlin skip" in done.stderr
+
+
+def test_an_archive_keeps_the_midnight_at_which_gps_time_begins(run, broker):
+    assert run("time,t\n1980-01-05 23:00,1\n1980-01-06 00:00,2\n", "replay", "FILE").exit_code == 0
+    assert stored(broker) == [("1980-01-05T23:00:00Z", 1), ("1980-01-06T00:00:00Z", 2)]
 
 
 def test_the_scan_covers_all_readings_within_the_limit(run, broker, monkeypatch):
