@@ -92,8 +92,16 @@ DISCONNECT_S = 3.0
 RAYLET = "raylet"
 VITAL = {RAYLET: "raylet", "gcs_server": "control service"}
 """The processes without which no worker can start, by Ray's name for them. Nothing restarts them."""
+STAND_IN = (
+    """sh -c 'trap "" HUP INT QUIT TERM; { printf "$0" > /proc/self/comm; } 2>&-; while read -r line; do :; done' """
+    "kittiwake-agent"
+)
+"""Replaces an agent of Ray, and waits until its stdin closes.
+
+The raylet exits when an agent does. So the process shows whose it is in `ps` and `top`, and ignores a plain `kill`.
+"""
 WITHOUT_AGENTS = {
-    **dict.fromkeys(("--dashboard_agent_command", "--runtime_env_agent_command"), "sh -c 'exec cat'"),
+    **dict.fromkeys(("--dashboard_agent_command", "--runtime_env_agent_command"), STAND_IN),
     **dict.fromkeys(("--metrics-agent-port", "--metrics_export_port", "--runtime_env_agent_port"), "-1"),
     "--dashboard_agent_listen_port": "-1",
 }
