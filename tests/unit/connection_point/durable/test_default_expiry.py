@@ -12,14 +12,17 @@ from cluster.connection_point.journal import Journal, SavedSession
 from cluster.messages import Tick
 from cluster.wire.mqtt_state import MqttState
 from tests.support.cluster.connection_point import START_MS
-from tests.unit.connection_point.durable.test_durable import served
+from tests.support.cluster.durable import greet, live_here
+from tests.unit.connection_point.retained.retained_disk_support import Bench
 
 HOUR_S, DAY_S = 3600, 86_400
 FIELDS_OF_0_26 = SavedState.__struct_fields__.index("retries") + 1
 
 
 def test_a_session_outlasts_a_weekend():
-    bench, connection = served()
+    bench = Bench()
+    live_here(bench, connection := greet(bench))
+    bench.sync()
     bench.close(connection)
     for days, sessions in ((3, 1), (29, 1), (31, 0)):
         bench.feed(Tick(START_MS + 1000 * days * DAY_S))
