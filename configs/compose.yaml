@@ -85,7 +85,7 @@ configs:
       pipeline:
         to: /var/lib/kittiwake/lake
         tables:
-          readings: {filter: exists station, key: station, every: [1h, 1d], stamps: start}
+          readings: {filter: exists station, key: station, every: [1h, 1d]}
         postgres: {url: "postgresql://writer@127.0.0.1:5433/sensors"}
   database:                           # runs once, when the database is created
     content: |

@@ -11,6 +11,7 @@ from cluster.config.base import File, Settings
 TABLES_MAX = 100
 ERASED = "_erased"  # the lake's folder of the requests to erase a device, whose file names start with a digit
 REJECTED_SUFFIX = "_rejected"
+RESERVED_SUFFIXES = ("_1h", "_1d", REJECTED_SUFFIX)  # of the tables that are derived from a table
 
 Period = Literal["1m", "2m", "5m", "10m", "15m", "20m", "30m", "1h", "2h", "3h", "4h", "6h", "8h", "12h", "1d"]
 PERIODS: tuple[Period, ...] = get_args(Period)
@@ -41,8 +42,9 @@ class TableSettings(Settings, frozen=True):
     expect: Filters by name. A row that fails one goes to the table `NAME_rejected`.
     every: The periods of the aggregates, such as `15m`, `1h` and `1d`, which go to tables such as `NAME_1h`.
     timezone: The IANA time zone whose clock defines the windows.
-    stamps: Whether a timestamp marks the `end` or the `start` of a measurement. With `end`, a reading of exactly 10:00
-    counts in the hour from 09:00. `start` gives the windows of Spark, pandas and SQL.
+    stamps: Whether a timestamp marks the `end` or the `start` of a measurement. `start` gives the windows of Spark,
+    pandas and SQL. With `end`, a reading of exactly 10:00 counts in the hour from 09:00. null keeps the choice of the
+    table's existing aggregates, and is otherwise `start`.
     publish: true also publishes each new or corrected aggregate to the broker.
     rows_retention_s: Rows and rejected rows whose `time` is older are deleted, a day at a time. Their aggregates stay.
     null keeps them.
@@ -58,7 +60,7 @@ class TableSettings(Settings, frozen=True):
     expect: dict[str, str] = {}
     every: tuple[Period, ...] = ()
     timezone: str = "UTC"
-    stamps: Literal["end", "start"] = "end"
+    stamps: Literal["end", "start"] | None = None
     publish: bool = False
     rows_retention_s: Retention | None = None
     aggregates_retention_s: Retention | None = None
@@ -154,7 +156,7 @@ def _table_errors(name: str, table: TableSettings) -> Iterator[tuple[tuple[str, 
 
     if not _NAME.fullmatch(name):
         yield (), "a table's name has 1 to 40 lowercase letters, digits and underscores, and begins with a letter"
-    if name.endswith(("_1h", "_1d", REJECTED_SUFFIX)):
+    if name.endswith(RESERVED_SUFFIXES):
         yield (), f"names that end in _1h, _1d or {REJECTED_SUFFIX} are reserved for the tables derived from a table"
     if len(set(table.every)) < len(table.every):
         yield ("every",), "lists a period twice"

@@ -151,8 +151,18 @@ class LocalDisk:
         if not readable:
             mark.unlink(missing_ok=True)
 
+    def make_root(self) -> None:
+        """Create the disk's own folder if it is missing, so that only its owner can enter it.
+
+        As the mere parent of another folder it would follow the umask. An existing folder keeps its mode.
+        """
+        if not exists(self.root):
+            self._make(self.root)
+
     def _make(self, folder: Path) -> None:
         """Create a folder and its parents durably, by syncing the parent of each new folder."""
+        if folder != self.root:
+            self.make_root()
         missing = [folder]
         while not exists(missing[-1].parent):
             missing.append(missing[-1].parent)
@@ -207,6 +217,7 @@ class LocalDisk:
 
     def _lock(self, path: str, operation: int) -> contextlib.ExitStack:
         full = self.root / path
+        self.make_root()
         full.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         with contextlib.ExitStack() as lock:
             descriptor = os.open(full, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -240,6 +251,7 @@ def write_whole(disk: Disk, folder: str, name: str, data: bytes) -> None:
 def write_shared(disk: Disk, folder: str, name: str, data: bytes) -> None:
     """Like `write_whole`, for a file that several processes and accounts write. A local disk needs no pyarrow."""
     if isinstance(disk, LocalDisk):
+        disk.make_root()
         (disk.root / folder).mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(disk.root / folder / name, data, mode=0o644, keeps_owner=True)
     else:

@@ -133,6 +133,8 @@ def launcher(java: Java) -> str:
     """Return a shell script that runs Java with the script's arguments, minus those in DROPPED."""
     return (
         "#!/bin/sh\n"
+        # Spark spills readings to the shared temporary folder. Hadoop sets the modes of the tables' files itself.
+        "umask 077\n"
         "for argument do\n"
         "    shift\n"
         '    case "$argument" in\n'

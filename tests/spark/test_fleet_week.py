@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 DEVICES, PERIOD_S, WEEK_S = 21, 700, 7 * 86_400
 START_S = datetime(2026, 3, 25, 10, tzinfo=UTC).timestamp()
 """In Madrid, the fifth day has 23 hours."""
-TABLE = TableSettings(every=("15m", "1h", "1d"), timezone="Europe/Madrid")
+TABLE = TableSettings(every=("15m", "1h", "1d"), timezone="Europe/Madrid", stamps="end")
 STARTS = {
     "15m": "time_bucket(INTERVAL 15 MINUTES, moment)",
     "1h": "date_trunc('hour', moment)",

@@ -42,7 +42,7 @@ def changed(changes):
 @pytest.mark.quick
 def test_columns_appear_and_late_readings_correct_the_aggregates(lake):
     lake.publish({"station": 7, "no2": 20, "time": NOON_S - 7200}, {"station": "7", "no2": 21.5})
-    lake.start(air=TableSettings(expect=AIR.expect, every=("1h",)))
+    lake.start(air=TableSettings(expect=AIR.expect, every=("1h",), stamps="end"))
     lake.run()
     first = read_changes(lake.to, "air_1h", None)
     assert (first.is_whole, changed(first)) == (True, [(9, 1), (12, 1)])

@@ -48,7 +48,7 @@ def arrow(readings):
 
 class Meters:
     def __init__(self, folder, period="1h", **settings):
-        self.to, self.period, self.settings = str(folder), period, TableSettings(**settings)
+        self.to, self.period, self.settings = str(folder), period, TableSettings(**{"stamps": "end"} | settings)
         self.source, self.target = (Table(open_disk(folder), name) for name in ("air", f"air_{period}"))
         if not self.source.refresh():
             self.source.reset(FIXED | {"station": "string", "kwh": "double"}, State(generation="a", definition={}))

@@ -52,7 +52,7 @@ def compiling(spark):
 @needs_madrid
 def test_the_daily_aggregates_of_2017_equal_those_of_duckdb(compiling, tmp_path):
     asyncio.run(publish(tmp_path))
-    table = TableSettings(key="station_id", every=("1d",), timezone="Europe/Madrid")
+    table = TableSettings(key="station_id", every=("1d",), timezone="Europe/Madrid", stamps="end")
     settings = PipelineSettings(to=str(tmp_path / "lake"), tables={"air": table})
     pipeline = Pipeline(compiling, open_log(tmp_path / "output"), settings, batch_rows=700_000)
     while (status := pipeline.run_round()[0]).lag_rows:

@@ -39,7 +39,7 @@ from actors.broker.storage.owner_records import (
     write_owner,
 )
 from cluster.config import Config, load_config
-from cluster.config.pipeline import aggregate_name
+from cluster.config.pipeline import RESERVED_SUFFIXES, aggregate_name
 from cluster.config.sections import DATA_FILE
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import exists, replace_file
@@ -144,7 +144,7 @@ def take_table(config: Config, lake: Disk, name: str) -> Leases | None:
     assert config.pipeline is not None
     owner, table = _with_store(config, _local_owner(config, None)), config.pipeline.tables[name]
     if owner.id and (whole := read_owner(lake, LAKE_FOLDER)) and not _is_foreign(lake, whole, owner, config):
-        for one in config.pipeline.tables.keys() - set(lake.names(LAKE_FOLDER)):
+        for one in {*config.pipeline.tables, *unrecorded_tables(lake)} - set(lake.names(LAKE_FOLDER)):
             write_owner(lake, f"{LAKE_FOLDER}/{one}", whole)
         lake.remove(f"{LAKE_FOLDER}/{OWNER_FILE}")
     # Another cluster's table may have the name of these aggregates. The other derived names are reserved.
@@ -160,6 +160,18 @@ def take_table(config: Config, lake: Disk, name: str) -> Leases | None:
         is_same = former and (former.id, former.host, former.directory) == (owner.id, owner.host, owner.directory)
         leases.begin(former.host if former and not is_same else None)
     return leases
+
+
+def unrecorded_tables(lake: Disk) -> list[str]:
+    """Return the lake's tables that have never had an owner, apart from those whose names no cluster can configure."""
+    names = set(lake.names("")) - set(lake.names(LAKE_FOLDER))
+    possible = (one for one in names if one.isidentifier() and not one.endswith(RESERVED_SUFFIXES))
+    return sorted(one for one in possible if "_delta_log" in lake.names(one))
+
+
+def keep_dropped_table(config: Config, lake: Disk, name: str) -> None:
+    """Record the cluster as the owner of a table that it has written, and no longer configures."""
+    _take(lake, f"{LAKE_FOLDER}/{name}", _with_store(config, _local_owner(config, None)), config)
 
 
 def foreign_tables(config: Config, lake: Disk) -> list[str]:

@@ -1,14 +1,22 @@
 """Decides which of the configured tables a cluster may change, and with which retention."""
 
 import time
+from contextlib import suppress
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from actors.broker.startup.owners import TABLE_LIMITS, ForeignDataError, take_table
+from actors.broker.startup.owners import (
+    TABLE_LIMITS,
+    ForeignDataError,
+    keep_dropped_table,
+    take_table,
+    unrecorded_tables,
+)
 from actors.services.pipeline.places import settings_of
 from cluster.config import Config
 from cluster.config.pipeline import PipelineSettings, TableSettings
+from cluster.errors import SparkError
 from cluster.output.disk import open_disk
 from cluster.output.leases import READ_S, Leases
 
@@ -36,6 +44,28 @@ class OwnTables:
         self._take(list(self._settings.tables))
         if not self._leases:
             raise ForeignDataError("; ".join(dict.fromkeys(self.refused.values())))
+        self._keep_dropped()
+
+    def _keep_dropped(self) -> None:
+        """Record the cluster as the owner of the tables without a record that have read its output.
+
+        Such a table left the configuration before owners were recorded. Another cluster could otherwise adopt it, and
+        its retention would then delete this cluster's rows.
+        """
+        if not (names := unrecorded_tables(self.lake)):
+            return
+        from deltalake.exceptions import DeltaError
+
+        from actors.broker.storage.output_storage import output_location
+        from cluster.output.identity import log_ids
+        from cluster.spark.pipeline.delta import Table
+
+        own_logs = log_ids(open_disk(output_location(self._config)))
+        for name in names:
+            table = Table(self.lake, name)
+            with suppress(SparkError, DeltaError):  # another program's table, or one that no pipeline can continue
+                if table.refresh() and table.state.positions.keys() & own_logs:
+                    keep_dropped_table(self._config, self.lake, name)
 
     def _take(self, names: list[str]) -> None:
         self._taken_s = time.monotonic()

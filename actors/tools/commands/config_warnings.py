@@ -5,7 +5,7 @@ import sys
 from collections.abc import Collection, Iterator
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from actors.broker.clients.admin_client import open_admin
 from actors.broker.listener.certificate_files import read_trust
@@ -59,17 +59,6 @@ def retention_warnings(config: Config) -> list[str]:
             f"{duration_text(RETENTION_HOLD_S)} of a start; if that is a mistake, stop the cluster and correct it"
         )
     return lines
-
-
-def stamps_warnings(document: Any) -> list[str]:
-    """Warn of aggregates that rely on the default of `stamps`. Only a valid file's document shows a missing key."""
-    tables = ((document or {}).get("pipeline") or {}).get("tables") or {}
-    return [
-        f"pipeline.tables.{name}.stamps: it is missing, so a reading at 10:00 counts in the hour from 09:00. Write "
-        "`stamps: start` for the means of Spark, pandas and SQL, or `stamps: end` if a time ends its measurement"
-        for name, table in tables.items()
-        if table and table.get("every") and "stamps" not in table
-    ]
 
 
 def _of_client_trust(config: Config) -> Iterator[tuple[str, str]]:

@@ -60,7 +60,7 @@ def folder_of(to: str | Path) -> Path:
         raise ConfigError(f"--to: {to} is not a folder; `kittiwake pipeline` writes tables to S3")
     path = Path(to)
     try:
-        path.mkdir(parents=True, exist_ok=True)
+        path.mkdir(mode=0o700, parents=True, exist_ok=True)  # the results are those of every user's readings
     except OSError as error:
         raise ConfigError(f"{path}: {error.strerror or error}") from error
     return path

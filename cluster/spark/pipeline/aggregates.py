@@ -58,7 +58,7 @@ def update(
     is_published = settings.publish and target.state.definition.get("source") == source.state.generation
     if AGGREGATE.keys() - target.columns.keys() and not is_published:
         target.add_columns(AGGREGATE, state := replace(state, stale=[(BEGIN_US, END_US)]))
-    scanner.grid = Grid(period, settings.timezone, settings.stamps, state.former)
+    scanner.grid = Grid(period, settings.timezone, state.definition["stamps"], state.former)
     kept_from = expiry_us(settings, settings.aggregates_retention_s, time.time())
     draft.delete(before_us=kept_from)
     if state.batch < source.state.batch:
@@ -108,6 +108,7 @@ def _effective_settings(source: Table, target: Table, settings: TableSettings) -
 
 def _definition(source: State, table: TableSettings) -> dict[str, str]:
     """Return the settings that the aggregates depend on. Format 1 recorded fewer, so its windows all become stale."""
+    assert table.stamps is not None, "`settings_for` decides the default"
     grid = {"timezone": table.timezone, "stamps": table.stamps}
     others = {"fallback": str(table.fallback is not False), "retention": str(table.aggregates_retention_s)}
     return {"source": source.generation, **grid, **others}

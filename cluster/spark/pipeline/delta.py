@@ -234,6 +234,7 @@ class Table:
             return
         uri, options = delta_location(self.lake, self.name)
         if isinstance(self.lake, LocalDisk):
+            self.lake.make_root()  # the files below it follow the umask, so that one chmod admits other readers
             os.makedirs(uri, exist_ok=True)
             existing = {os.path.relpath(f"{folder}/{name}", uri) for folder, _, names in os.walk(uri) for name in names}
         else:

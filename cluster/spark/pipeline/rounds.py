@@ -96,7 +96,7 @@ class Pipeline:
             return False
 
         def aggregate() -> None:
-            settings = settings_for(table, configured)
+            settings = settings_for(self._table, table, configured)
             for period in settings.every:
                 target = self._table(aggregate_name(name, period))
                 attempt(aggregates.update, table, target, settings, period, 2 * self._batch_rows, self._report)
@@ -106,7 +106,7 @@ class Pipeline:
             table.close()
         elif name not in self._unfinished:
             aggregate()
-            attempt(self._maintain, table, rejected, settings_for(table, configured))
+            attempt(self._maintain, table, rejected, settings_for(self._table, table, configured))
         # Vacuum even after a failure, which a full disk may cause, but not while a rebuild has uncommitted files.
         if is_vacuum_due and name not in self._unfinished:
             self._vacuumed_s[name] = time.monotonic()
@@ -118,7 +118,7 @@ class Pipeline:
     def _load(self, table: Table, rejected: Table, configured: TableSettings, aggregate: Callable[[], None]) -> None:
         """Erase and rebuild as requested, then load a batch. Return early if a task stays in `_unfinished`."""
         upkeep.adopt(self.log, table, rejected, configured)
-        settings = settings_for(table, configured)
+        settings = settings_for(self._table, table, configured)
         for request in pending_erasures(table):
             steps = erase(self._spark, self._table, table, request)
             if not self._advance(table, rejected, f"erasing {request}", steps):

@@ -2,9 +2,13 @@
 
 import time
 from collections.abc import Callable
-from functools import partial
+from contextlib import suppress
+from functools import cache, partial
+from typing import Literal
 
-from cluster.config.pipeline import PipelineSettings, TableSettings, aggregate_name
+from msgspec.structs import replace
+
+from cluster.config.pipeline import PERIODS, PipelineSettings, TableSettings, aggregate_name
 from cluster.errors import KittiwakeError, SparkError
 from cluster.health.pipeline_status import TableStatus
 from cluster.output.disk import open_disk
@@ -12,14 +16,14 @@ from cluster.output.identity import shared_ends
 from cluster.output.reader import Log
 from cluster.spark.pipeline.aggregates import is_current
 from cluster.spark.pipeline.columns import clashing
-from cluster.spark.pipeline.delta import Table
+from cluster.spark.pipeline.delta import ForeignTableError, Table
 from cluster.spark.pipeline.erasing import pending_erasures
 from cluster.spark.pipeline.state import LogView, State, changed_settings, first_state, row_settings, unread
 
 
 def read_status(log: Log, settings: PipelineSettings, retention_age_s: float | None = None) -> list[TableStatus]:
     """Return the status of each table. `error` has only the causes that show without a round."""
-    tables = partial(Table, open_disk(settings.to))
+    tables = cache(partial(Table, open_disk(settings.to)))
     return [table_status(log, tables, name, table, retention_age_s) for name, table in settings.tables.items()]
 
 
@@ -63,9 +67,10 @@ def _fill(
         return
     status.task = "erasing" if pending_erasures(table) else "rebuilding" if state.rebuild else ""
     table.check()
+    effective = settings_for(tables, table, settings)
     for period in settings.every:
         derived = tables(aggregate_name(table.name, period))
-        if not (derived.refresh() and is_current(table, derived, settings_for(table, settings))):
+        if not (derived.refresh() and is_current(table, derived, effective)):
             aggregated_batch = derived.state.batch if derived.exists else 0
             ages_s = [now_s - one.written_ms / 1000 for one in table.files() if one.last_serial > aggregated_batch]
             status.aggregates_lag_s = max([status.aggregates_lag_s, *ages_s])
@@ -75,8 +80,22 @@ def _fill(
     check_definition(table, settings)
 
 
-def settings_for(table: Table, settings: TableSettings) -> TableSettings:
+def settings_for(tables: Callable[[str], Table], table: Table, settings: TableSettings) -> TableSettings:
+    """Return the settings with the defaults that depend on what is stored."""
+    if settings.stamps is None and settings.every:
+        settings = replace(settings, stamps=_stored_stamps(tables, table, settings))
     return settings.as_released() if table.state.is_released else settings
+
+
+def _stored_stamps(tables: Callable[[str], Table], table: Table, settings: TableSettings) -> Literal["end", "start"]:
+    """Return the `stamps` of a table's aggregates, so that no window changes unless the configuration asks for it."""
+    # The configured periods come first, because each round reads them anyway.
+    for period in dict.fromkeys((*settings.every, *PERIODS)):
+        target = tables(aggregate_name(table.name, period))
+        with suppress(ForeignTableError):
+            if target.refresh() and (stamps := target.state.definition.get("stamps")):
+                return "end" if stamps == "end" else "start"
+    return "end" if table.state.is_released else "start"  # format 1 may have lost the record of its `end`
 
 
 def check_definition(table: Table, settings: TableSettings) -> None:

@@ -68,7 +68,7 @@ _EXPECTATION = "expectation"
 
 
 def reading_columns(table: TableSettings) -> ReadingColumns:
-    return ReadingColumns(station=table.keys[-1], time=table.time, timezone=table.timezone, stamps=table.stamps)
+    return ReadingColumns(station=table.keys[-1], time=table.time, timezone=table.timezone)
 
 
 class Survey(NamedTuple):

@@ -28,14 +28,6 @@ def checked(tmp_path, text):
     return done.stderr
 
 
-def test_only_aggregates_without_stamps_are_reported(tmp_path):
-    tables = "{a: {every: [1h]}, b: {every: [1h], stamps: end}, c: {every: [1h], stamps: start}, d: {}, e: null}"
-    (warning,) = (
-        one for one in checked(tmp_path, f"pipeline: {{to: lake, tables: {tables}}}").splitlines() if "stamps" in one
-    )
-    assert warning.startswith("warning: pipeline.tables.a.stamps: it is missing")
-
-
 def test_the_key_and_the_number_of_positions_are_printed(tmp_path):
     (tmp_path / "s.csv").write_text("No.,Station,Latitude,Longitude\n1,shed,40.42,-3.71\n2,van,,\n")
     said = "2 devices, 1 with a position (latitude 40.42 to 40.42, longitude -3.71 to -3.71)."

@@ -1,6 +1,7 @@
 """A renamed, moved or restored cluster keeps its data, and a second cluster does not get them."""
 
 import json
+import os
 import shutil
 import socket
 import time
@@ -12,11 +13,19 @@ from actors.broker.storage.owner_records import recorded_owner
 from actors.broker.storage.store import CoordinatorStore
 from actors.services.pipeline.loader import Loader
 from actors.services.pipeline.owning import OwnTables
+from actors.services.pipeline.places import log_of
 from actors.tools.backup.making import make_backup
 from actors.tools.backup.restoring import restore_backup
 from cluster.config import config_from, load_config
+from cluster.config.pipeline import TableSettings
 from cluster.health.verdict import warnings_in
+from cluster.output.disk import LocalDisk
+from cluster.output.identity import ensure_id
 from cluster.output.leases import LEASE_S
+from cluster.spark.pipeline.columns import FIXED
+from cluster.spark.pipeline.delta import Table
+from cluster.spark.pipeline.state import first_state
+from cluster.spark.pipeline.status import view_of
 from tests.support.clients.cli import kittiwake
 
 
@@ -199,7 +208,28 @@ def test_the_record_of_a_whole_lake_covers_only_its_tables_until_its_owner_repla
     with pytest.raises(ForeignDataError):
         foreign_tables(south, own.lake)
     OwnTables(north)
-    assert (list(OwnTables(south).refused), foreign_tables(south, own.lake)) == (["air"], ["air"])
+    assert (list(OwnTables(south).refused), foreign_tables(south, own.lake)) == (["air", "soil"], ["air", "soil"])
+
+
+def test_a_dropped_table_without_a_record_stays_with_the_cluster_whose_output_it_has_read(tmp_path):
+    north, south = lake_user(tmp_path, "north", air={}), lake_user(tmp_path, "south", soil={}, sand={})
+    for config, name in ((north, "soil"), (south, "sand")):  # as a release before 0.25 leaves them
+        ensure_id(LocalDisk(config.output_folder))
+        state = first_state(TableSettings(), view_of(log_of(config)))
+        Table(LocalDisk(tmp_path / "lake"), name).reset(FIXED, state)
+    (tmp_path / "lake/notes").mkdir()
+    OwnTables(north)
+    own = OwnTables(south)
+    assert (list(own.refused), foreign_tables(south, own.lake)) == (["soil"], ["air", "soil"])
+
+
+def test_a_new_lake_and_a_new_output_are_private(tmp_path, start):
+    former = os.umask(0o022)
+    try:
+        start("live/a.yaml", "live")
+    finally:
+        os.umask(former)
+    assert [(tmp_path / name).stat().st_mode & 0o777 for name in ("lake", "log")] == [0o700, 0o700]
 
 
 def test_a_copy_on_another_machine_expires_nothing_in_a_table_without_a_lease(start, live, tmp_path, monkeypatch):
