@@ -104,7 +104,8 @@ def take_over(
     progress.has_unsaved_counts = True
     progress.sent = max((state.sent, *progress.deliveries))
     progress.inherited_upto = state.next_position - 1
-    resume_retained(session, state)
+    # What was queued here counts as a live match only if it survives the deduplication below.
+    resume_retained(session, state, queued_upto=state.next_position - 1)
     former_marks = {(publisher, instance): sequence for publisher, instance, sequence in marks}
     adopt_marks(session, marks, given)
     for entry in queued_here:

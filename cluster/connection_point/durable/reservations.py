@@ -179,7 +179,11 @@ class Reservations:
         self.closed = [last for last in self.closed if last not in closed] or NO_LIST
 
     def resume(
-        self, saved_ranges: list[SavedRange], given: list[Given], subscriptions: dict[int, HeldSubscription]
+        self,
+        saved_ranges: list[SavedRange],
+        given: list[Given],
+        subscriptions: dict[int, HeldSubscription],
+        queued_upto: int,
     ) -> None:
         """Restore the reservations after a restart or migration, and close those whose subscription is gone."""
         closed = []
@@ -193,17 +197,17 @@ class Reservations:
                 closed.append(number)
                 continue
             self.initials[number] = initial
-            self._restore_live_matches(initial, after=last)
+            self._restore_live_matches(initial, after=last, upto=queued_upto)
         for number in closed:
             self.close(number)
         self._restore_given(given, subscriptions)
 
-    def _restore_live_matches(self, initial: Initial, after: int) -> None:
+    def _restore_live_matches(self, initial: Initial, after: int, upto: int) -> None:
         """Record the live matches that are queued behind a reservation, so that the search does not repeat them."""
         for entry in self._queue.entries.values():
             if entry.facts is not None:
                 continue  # a rule saves its live readings with its own state
-            if entry.position > after and initial.number in columns.unpack(columns.UINT32, entry.numbers):
+            if after < entry.position <= upto and initial.number in columns.unpack(columns.UINT32, entry.numbers):
                 publisher, instance, _ = entry.run
                 initial.came_live((publisher, instance), entry.sequence)
 

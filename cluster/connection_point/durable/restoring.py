@@ -38,7 +38,7 @@ def restore_session(
     session.settlement.blocks_all = state.blocks_all
     session.settlement.await_reader(is_expected=bool(state.window) or state.expects_reader)
     _restore_queues(session, saved, state)
-    resume_retained(session, state)
+    resume_retained(session, state, queued_upto=session.queue.next - 1)
     _restore_progress(session, saved, state)
     return session
 
@@ -86,9 +86,12 @@ def _restore_progress(session: DurableSession, saved: SavedSession, state: Saved
         session.save()
 
 
-def resume_retained(session: DurableSession, state: SavedState) -> None:
-    """Continue the deliveries of retained messages that a restart or migration interrupted."""
-    session.reservations.resume(state.places, state.given, session.subscriptions)
+def resume_retained(session: DurableSession, state: SavedState, *, queued_upto: int) -> None:
+    """Continue the deliveries of retained messages that a restart or migration interrupted.
+
+    The queue up to the position `queued_upto` has the live matches that the subscriptions have got.
+    """
+    session.reservations.resume(state.places, state.given, session.subscriptions, queued_upto)
     if numbers := session.subscriptions.keys() & state.context_retained:
         session.share_context_retained().update(numbers)
     for number in session.context_retained & session.reservations.serving.keys():
