@@ -95,6 +95,13 @@ def test_a_retained_message_is_not_repeated_by_its_retransmission_after_a_crash(
 
 
 @pytest.mark.full
+def test_a_retransmission_that_a_moved_session_discards_does_not_hide_a_retained_message():
+    schedule = "--first 6 --clients widening-durable,widening-clean --hold cp2>ap0 --fault cp2 --step stuck"
+    done = explore(f"--replay --operation connection-point-in --setup defaults {schedule}")
+    assert done.stdout.endswith("\npassed\n"), done.stdout[-2000:]
+
+
+@pytest.mark.full
 @pytest.mark.parametrize("first", range(3))
 def test_a_moved_will_survives_the_copy_that_its_crashed_donor_restores(first):
     fault = "--fault cp2 --step cp:AboutHandover:taken"

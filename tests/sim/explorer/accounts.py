@@ -19,6 +19,7 @@ EXCEPTIONS = {
     "opened before": INTERRUPTED,
     "shared repeat": INTERRUPTED,
     "next session": INTERRUPTED,
+    "late value": INTERRUPTED,
     "QoS 0 in flight": "The message needs no acknowledgement",
     "redelivered": "The receiver's acknowledgement is lost",
     "quota": "A queue is full",

@@ -150,6 +150,7 @@ MUTANTS = {
     "successor-survives-recovery": _surviving_successor,
     "taker-deduplicates": around(".delivery.notification_intake.NotificationIntake._deduplicate", _by_watermarks),
     "retained-copy-follows": returns(".state.records.ClientSubscriptions.remember_retained"),
+    "retained-overtakes": returns(".delivery.older_values.OlderValues.move_ahead", value=False),
     "cut-leaves-unstored": around(f"{HANDOVERS}._cut", _without_waiting),
     "frozen-session-forgotten": returns(f"{HANDOVERS}.resume"),
     "filter-widens": around(f"{DURABLE}.offer", _wider_offer),

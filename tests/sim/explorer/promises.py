@@ -59,7 +59,12 @@ PROMISES = {
         Proof("filter-widens", "offline-durable", "leak"),
         Proof("move-hides-reload", "guest-clean", f"leak|{LOST}", setup="users", fault=Fault("reload", HELD)),
     ],
-    "Order": [Proof("queue-arrives-reversed", "offline-durable", "hole|order")],
+    "Order": [
+        Proof("queue-arrives-reversed", "offline-durable", "hole|order"),
+        Proof("retained-overtakes", "widening-clean", "older", hold="ep0>cp2"),
+        Proof("retained-overtakes", "widening-persistent", "older", hold="ep0>cp2"),
+        Proof("retained-overtakes", "widening-context", "older", hold="ep0>cp2"),
+    ],
     "Retransmission": [
         Proof("taker-deduplicates", "idle-clean", "duplicate", hold="ap0>cp1", fault=Fault("ap0", "stuck"))
     ],

@@ -5,7 +5,7 @@ A client is connected to the connection point that the operations remove or reli
 
 from functools import partial as kind
 
-from tests.sim.explorer import mqtt, sdk, services, wills
+from tests.sim.explorer import mqtt, sdk, services, widening, wills
 from tests.sim.explorer.accounts import GUEST
 
 FULL = 2
@@ -44,6 +44,7 @@ SUPPORT = {
     "flood": kind(sdk.BulkPublisher, topic="bulk/drop"),
     "blocked": kind(sdk.BulkPublisher, topic="bulk/block"),
     "keeper": sdk.Keeper,
+    "fridge": widening.Fridge,
     "exact": kind(mqtt.Sensor, qos=2, persistent=True, slot=0),
     "will-watcher": wills.Watcher,
     "will-subscriber": kind(mqtt.Subscriber, slot=0, prefix="will/", persistent=True),
@@ -82,6 +83,11 @@ STATES = {
         kind(sdk.Reader, prefix="kept/", initial="valid", joins=True, needs=["keeper"]),
         kind(mqtt.Subscriber, prefix="kept/", late=True, joins=True, needs=["keeper"]),
     ),
+    "widening": in_all_sessions("widening", widening.Program, widening.Device)
+    | {
+        "widening-context": kind(widening.Program, context=True),
+        "widening-durable-context": kind(widening.Program, context=True, durable=True),
+    },
     "past": in_all_sessions(
         "past",
         kind(sdk.Reader, window=FULL, since="1h", partial=True),

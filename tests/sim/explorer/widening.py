@@ -67,8 +67,17 @@ class Rounds:
         self._owed.clear()
 
     def unrest(self):
-        missing = [one.number for one in self._owed if one not in self._got]
+        missing = [one.number for one in self._owed if one not in self._got and not self._is_excused(one)]
         return missing and f"lost: {self._name} misses {missing}"
+
+    def _is_excused(self, message):
+        """Return whether a crash has undone the message, or the output has kept its retransmission from delivery."""
+        site = self._site
+        is_answered = message.outcome is not None
+        if is_answered and (message in site.orphans or (site.setup.has_output and site.was_interrupted(message))):
+            site.excuse(self._name, "opened before")
+            return True
+        return False
 
 
 class Program(sdk.Actor):
