@@ -138,7 +138,7 @@ class MqttPayload(Settings, frozen=True):
     timezone: The IANA time zone of a `time` that has no zone. null means UTC, except for the preset `tasmota`, whose
     readings then get the time of their arrival.
     split: true publishes each reading of a message separately: of a SenML pack, several lines, a list or Sparkplug
-    history. With false, filters and rules see only the newest.
+    history. With false, filters and rules see only the newest, and a role must permit all of them.
     units_per_degree: The number that means one degree in the values that `attributes` copies to `lat` and `lon`, such
     as 10000000 for a tracker that sends 601700000 for 60.17°.
     """
@@ -152,7 +152,7 @@ class MqttPayload(Settings, frozen=True):
     numbers: bool | list[str] = False
     lists: bool = True
     timezone: str | None = None
-    split: bool = False
+    split: bool = True
     units_per_degree: Annotated[int, Meta(ge=1, le=10**12)] = 1
 
 

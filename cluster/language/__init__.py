@@ -9,6 +9,7 @@
 
     values          converts Python values to attribute values
     cut_lists       the attributes that show which lists have lost elements
+    mixed           the attribute that names the values in which the readings of a whole message differ
     empties         the attribute that names a reading's empty lists and objects
 
     lexer           splits text into tokens

@@ -36,7 +36,6 @@ from cluster.mqtt.publishing import publication_of
 from cluster.mqtt.reader import PacketReader
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.topics import is_topic, topic_matches, topic_of_client
-from cluster.payloads.decoded import TooManyReadingsError
 from cluster.uplink.ends import Arrival, Destination, End, Source
 from cluster.uplink.reading import Reading
 from cluster.wire.content import Content
@@ -190,7 +189,7 @@ class MqttSource(_MqttEnd, Source):
         if any(topic_matches(one, packet.topic) for one in self._topics):
             try:
                 publication = publication_of(packet, _LIMITS, self._payloads)
-            except ViolationError, TooManyReadingsError:
+            except ViolationError:
                 self.lost += 1
             else:
                 self._bytes += len(publication)

@@ -1,7 +1,7 @@
 """A fast decoder for a socket read that contains exactly one typical PUBLISH, or only successful PUBACKs.
 
-A PUBLISH is *plain* if it has QoS 0 or 1, a previously seen topic without `split`, no properties and a short,
-non-empty payload, and is no status message of a device (`payloads/device_messages.py`). The result is the same as from
+A PUBLISH is *plain* if it has QoS 0 or 1, a previously seen topic, no properties and a short, non-empty payload with
+one reading, and is no status message of a device (`payloads/device_messages.py`). The result is the same as from
 `reader.py` and `publishing.py`, in half the time. They handle all other reads, including malformed ones.
 """
 
@@ -80,15 +80,16 @@ class PlainReader:
         except LookupError:  # another first byte, an unknown topic, or a truncated packet
             return None
         payload, meaning = data[begin:], self._payloads.meaning(topic)
-        if not payload or topic[0] == "$" or meaning.split or (meaning.side and meaning.about(payload)):
+        if not payload or topic[0] == "$" or (meaning.side and meaning.about(payload)):
             return None
         if len(payload) > self._payloads.attributes_max and self._payloads.may_divide(topic, payload):
+            return None
+        if (attributes := self._payloads.single(topic, payload, meaning)) is None:
             return None
         try:
             content = head + payload.decode()
         except UnicodeDecodeError:
             content = payload_attributes(payload, qos, retain, 4 * self._packet_bytes)[CONTENT]
-        attributes = self._payloads.attributes(topic, payload, 1)
         packed = _encode({CONTENT: content, **attributes})
         if len(packed) > self._publication_bytes:
             return None

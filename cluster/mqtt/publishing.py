@@ -18,6 +18,7 @@ import msgspec
 
 from cluster.errors import NotPermittedError
 from cluster.helpers.empty import NO_DICT, NO_SET
+from cluster.language.mixed import MIXED
 from cluster.mqtt.encoding import encode_plain_puback
 from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.packets import (
@@ -34,7 +35,7 @@ from cluster.mqtt.plain_reading import PlainPublish, PlainReader
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.topics import is_reserved
-from cluster.payloads.decoded import TooManyReadingsError, Value
+from cluster.payloads.decoded import Value
 from cluster.wire.content import About, Content, content_attributes, payload_attributes, take_content
 from cluster.wire.frames import (
     ACKNOWLEDGE_MATCHED,
@@ -203,11 +204,7 @@ class MqttPublishing:
             data, self._awaiting_credit = self._awaiting_credit[1], None
         count = 1
         if not data or is_split(data):
-            try:
-                data = data or publication_of(packet, self._settings, self._payloads)
-            except TooManyReadingsError as error:
-                self._refuse(packet, error.reason, (Reason.QUOTA_EXCEEDED, error.reason))
-                return True
+            data = data or publication_of(packet, self._settings, self._payloads)
             count = reading_count(data) if is_split(data) else 1
         # A message from an earlier connection keeps its sequence number, so that the cluster can deduplicate it.
         if qos == 2 and (receipts := self.receipts) is not None and (earlier := receipts.find(packet)) is not None:
@@ -484,10 +481,7 @@ class MqttPublishing:
             self._log("will refused", will.topic, _RESERVED)
             return
         packet = PublishPacket(will.topic, will.payload, will.qos, will.retain, properties=will.properties)
-        try:
-            self._will = packet, publication_of(packet, self._settings, self._payloads, is_will=True)
-        except TooManyReadingsError as error:
-            self._log("will refused", will.topic, error.reason)
+        self._will = packet, publication_of(packet, self._settings, self._payloads, is_will=True)
 
     def check_will(self, authorise: Callable[[bytes], object]) -> None:
         """Log a refusal if the client is not permitted to publish its will.
@@ -523,12 +517,11 @@ def publication_of(
 ) -> bytes:
     """Encode a message as a publication. The payload's attributes are omitted if they make it too large.
 
-    A message with several readings becomes a split message if its payload rule has `split`. So does a Sparkplug message
-    that must be divided.
+    A message with several readings becomes a split message, unless its payload rule or its size keeps it whole. So does
+    a Sparkplug message that must be divided.
 
     Raises:
         ViolationError: It is too large even without the attributes.
-        TooManyReadingsError: It is too large to be split.
     """
     meaning = payloads.meaning(packet.topic)
     about = meaning.about(packet.payload) if meaning.side else None  # see `payloads/device_messages.py`
@@ -539,20 +532,12 @@ def publication_of(
     else:
         carried = content_attributes(_content(packet, about), settings.string_bytes)
     if len(carried) < settings.attributes:  # there must be space for at least the attribute `topic`
-        topic, content_type = packet.topic, packet.properties.content_type
-        if may_split and meaning.split:
-            attributes, *others = readings = payloads.readings(topic, packet.payload, len(carried), content_type)
-            if others:
-                return _split_message_of(topic, _content(packet, about), readings, settings, payloads)
-        elif may_split and payloads.may_divide(topic, packet.payload):
-            attributes, *others = parts = payloads.parts(topic, packet.payload, len(carried), content_type)
-            if others:
-                content, limit = _content(packet, about), settings.publication_bytes - len(_encode(carried))
-                message = split_message(content, topic, parts, settings.string_bytes, limit, is_divided=True)
-                # Without `split`, a message is never refused for the size of its attributes.
-                return message or publication_of(packet, settings, payloads, may_split=False, is_will=is_will)
+        if may_split:
+            attributes = _attributes_or_message(packet, about, carried, settings, payloads)
+            if isinstance(attributes, bytes):
+                return attributes
         else:
-            attributes = payloads.attributes(topic, packet.payload, len(carried), content_type)
+            attributes = payloads.attributes(packet.topic, packet.payload, len(carried), packet.properties.content_type)
         data = _encode(carried | attributes)
         if len(data) <= settings.publication_bytes:
             return data
@@ -563,14 +548,33 @@ def publication_of(
     raise ViolationError(Reason.PACKET_TOO_LARGE, f"a payload of {len(packet.payload)} bytes with its properties")
 
 
-def _split_message_of(
-    topic: str, content: Content, readings: list[dict[str, Value]], settings: MqttSettings, payloads: PayloadReader
-) -> bytes:
-    limit = settings.publication_bytes
-    if message := split_message(content, topic, readings, settings.string_bytes, limit):
-        return message
-    payloads.record_too_large(topic, content.payload)
-    raise TooManyReadingsError(f"its {len(readings)} readings take more than {limit:,} bytes; send fewer")
+def _attributes_or_message(
+    packet: PublishPacket, about: About | None, carried: dict[str, str], settings: MqttSettings, payloads: PayloadReader
+) -> dict[str, Value] | bytes:
+    """Return the attributes of a message that is one publication, or else the encoded split or divided message."""
+    topic, payload = packet.topic, packet.payload
+    arguments = topic, payload, len(carried), packet.properties.content_type
+
+    def encoded(readings: list[dict[str, Value]], *, is_divided: bool) -> bytes | None:
+        content, limit = _content(packet, about), settings.publication_bytes - len(_encode(carried))
+        return split_message(content, topic, readings, settings.string_bytes, limit, is_divided=is_divided)
+
+    may_divide = payloads.may_divide(topic, payload)
+    if not may_divide or payloads.meaning(topic).splits(payload):
+        readings = payloads.readings(*arguments)
+        if len(readings) > 1:
+            if message := encoded(readings, is_divided=False):
+                return message
+            payloads.losses.record_whole(topic, payloads.client_id, "has readings that exceed the size of a message")
+        elif not (may_divide and MIXED in readings[0]):  # the reader has kept it whole, and may have cut its metrics
+            return readings[0]
+    if may_divide:
+        parts = payloads.parts(*arguments)
+        if len(parts) == 1:
+            return parts[0]
+        if message := encoded(parts, is_divided=True):
+            return message
+    return payloads.attributes(*arguments)
 
 
 def _merged(batch: list[Publish]) -> Publish:

@@ -1,8 +1,8 @@
 """Converts a message's topic and payload to the attributes that filters, rules and the map use.
 
-A message becomes one publication, or one for each of its readings if its rule has `split`. Decoding refuses only a
-message that is too large to split: a value that cannot be an attribute is skipped and counted, and a payload without
-any usable value is recorded for the log and the console. See docs/reference/payloads.md.
+A message becomes one publication, or one for each of its readings. Decoding refuses nothing: a message that is too
+large to split stays whole, a value that cannot be an attribute is skipped and counted, and a payload without any usable
+value is recorded for the log and the console. See docs/reference/payloads.md.
 
     reader           the entry point: applies the rule for a topic, decodes the payload and collects its attributes
     rules            matches topics against the configured payload rules
@@ -12,7 +12,7 @@ any usable value is recorded for the log and the console. See docs/reference/pay
     degrees          parses latitudes and longitudes that are written as text, or as a pair in one field
     devices          the table that gives fixed sensors a position and other attributes
     documents        chooses the values of a decoded payload that form its one reading, and those of its envelope
-    splitting        finds the single readings in a decoded payload
+    splitting        decides which readings a decoded payload contains
     sharing          reports which attributes share one value
     flattening       converts nested objects and lists to attributes, within a publication's limits
     garbage          pauses the cycle collector while a payload is decoded

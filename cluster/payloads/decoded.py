@@ -7,7 +7,6 @@ a sequence of readings.
 import math
 from typing import Any, Final, NamedTuple
 
-from cluster.errors import RejectedError
 from cluster.language import cut_lists
 
 Value = bool | int | float | str | None
@@ -34,10 +33,6 @@ class UndecodableError(ValueError):
 
 class TooLargeError(UndecodableError):
     """A payload exceeds a decoding limit, so its content is unknown."""
-
-
-class TooManyReadingsError(RejectedError):
-    """A message that is to be split exceeds a limit, so none of its readings is published."""
 
 
 def check_size(payload: bytes, limit_bytes: int = DECODED_BYTES) -> None:
@@ -92,6 +87,8 @@ class DecodedReadings(NamedTuple):
     """Pairs of names that the format gives to one value."""
     left_out: tuple[tuple[str, str], ...] = ()
     """The values that the decoder skipped, as pairs of a name and a reason. They are reported as "NAME is REASON"."""
+    broken: int = 0
+    """How many of `skipped` are whole lines, each of which may be the reading of another source."""
 
     def separate(self) -> list[dict[str, Any]]:
         """Return the attributes of each reading. A time that is relative to the present becomes `time_offset`."""
@@ -108,7 +105,7 @@ class DecodedReadings(NamedTuple):
         combined with another station's name. History gives no values, but only its source and labels.
         """
         if len(self.readings) == 1 and self.readings[0].is_live:
-            return self.readings[0].attributes()
+            return self.separate()[0]
         live = [one for one in self.readings if one.is_live] or [one._replace(values=[]) for one in self.readings]
         ordered = sorted(live, key=lambda one: (one.time_s is None, one.time_s or one.offset_s))
         source: dict[str, Any] = {}

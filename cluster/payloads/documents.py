@@ -1,6 +1,7 @@
 """Chooses the values of a decoded payload that become attributes, if the whole message is one publication.
 
 If it has several readings, `temp` is the newest value, and `0.temp`, `1.temp` and so on are those of each reading.
+MIXED then names the values in which they differ (`language/mixed.py`).
 
 `content` is the part of the payload at the payload rule's `root`, and the *envelope* is the rest. `Collector.trace`
 records which names hold the same value.
@@ -11,25 +12,30 @@ from contextlib import suppress
 from functools import reduce
 from typing import Any, Final
 
+from cluster.language.cut_lists import is_in_list
 from cluster.language.geo import is_place
+from cluster.language.mixed import MIXED, UNLISTED, is_mixed, mixed_text
 from cluster.payloads.decoded import DecodedReadings, UndecodableError, Value
+from cluster.payloads.devices import DeviceTable
 from cluster.payloads.flattening import Collector, named_values
 from cluster.payloads.mapping import child, envelope_position, envelope_times, value_at, values_at
 from cluster.payloads.positions import ABSENT, COORDINATES, unread_position
 from cluster.payloads.rules import TopicMeaning
 from cluster.payloads.senml import is_pack, resolve_pack
 from cluster.payloads.sparkplug import is_sparkplug_topic
+from cluster.payloads.splitting import differing_names
 from cluster.payloads.unread import NO_ROOT, UNKNOWN_ALIASES
 
 UNDECODED: Final = "malformed lines or records, or Sparkplug aliases that no birth message has declared"
+_MIXED_CHARACTERS: Final = 4096
 
 
-def add_document(collector: Collector, document: Any, meaning: TopicMeaning, topic: str) -> tuple[Any, str, int]:
+def add_document(collector: Collector, document: Any, meaning: TopicMeaning, topic: str) -> tuple[Any, str, list[str]]:
     """Add a decoded payload's values to `collector`, and queue its lists.
 
-    Returns the document in plain types, a particular reason why it has no values or "", and the number of readings.
+    Returns the document in plain types, a particular reason why it has no values or "", and the entries of MIXED.
     """
-    content, problem, count = document, "", 1
+    content, problem = document, ""
     for key in meaning.root:
         content = child(content, key)
     if type(content) is list and is_pack(content):
@@ -39,25 +45,51 @@ def add_document(collector: Collector, document: Any, meaning: TopicMeaning, top
     if kind is dict:
         collector.add_members(content.items())
     elif kind is DecodedReadings:
-        newest, count = _add_batch(collector, content), len(content.readings)
+        newest = _add_batch(collector, content)
         document = document if meaning.root else newest
-        if content.skipped and not count and is_sparkplug_topic(topic):
+        if content.skipped and not content.readings and is_sparkplug_topic(topic):
             problem = UNKNOWN_ALIASES
     elif kind is list:
         # A list of objects is a list of readings, unless its elements are name-value pairs.
-        if content and type(content[-1]) is dict and not any(named_values(content[-1:])):
-            count = len(content)
-            if meaning.lists:
-                collector.add_members(content[-1].items())  # the last reading is the newest
-                if collector.trace is not None:
-                    collector.trace.copied("", str(count - 1))  # the path "" is the top level
+        if meaning.lists and content and type(content[-1]) is dict and not any(named_values(content[-1:])):
+            collector.add_members(content[-1].items())  # the last reading is the newest
+            if collector.trace is not None:
+                collector.trace.copied("", str(len(content) - 1))  # the path "" is the top level
         collector.queue_list(content)
     elif content is not None:
         collector.add(meaning.value, content)
     if meaning.root and not collector.found and not collector.lists:
         problem = NO_ROOT
     add_envelope(collector, document, content, meaning)
-    return document, problem, count
+    return document, problem, differing_names(content, meaning.root, meaning.value)
+
+
+def add_mixed(collector: Collector, differing: list[str], meaning: TopicMeaning, devices: DeviceTable | None) -> None:
+    """Mark a whole message with the names in which its readings differ, and those that are derived from them."""
+    own = mixed_text(differing)
+    below_root = ".".join((*meaning.root, ""))
+    derived = [
+        name
+        for name, paths in (meaning.mapping.sources.items() if meaning.mapping else ())
+        if any(is_mixed(path.removeprefix(below_root), own) or is_in_list(path) for path in (name, *paths))
+        and meaning.attributes.keys().isdisjoint(paths[:1])
+    ]
+    if devices is not None:
+        keys = devices.key, *([devices.second.key] if devices.second else ())
+        if any(key not in meaning.attributes and (key in derived or is_mixed(key, own)) for key in keys):
+            derived += devices.row(meaning.attributes, collector.found)
+    # By position, a derived name has the payload's own value, which a permission must not take for the derived one.
+    is_unlisted = any(f"0.{name}" in collector.found or is_mixed(name, own) for name in derived)
+    names = [name for name in (*differing, *derived, *[UNLISTED] * is_unlisted) if name not in meaning.attributes]
+    if len(text := mixed_text(dict.fromkeys(names))) > _MIXED_CHARACTERS:
+        # Only those of the newest reading are attributes.
+        present = dict.fromkeys(name.partition(".")[0] for name in collector.found if is_mixed(name, text))
+        text = mixed_text([UNLISTED, *present])
+    if not collector.is_valid(text):
+        collector.skip("", count=len(collector.found))
+        collector.found = {}
+    elif names:
+        collector.put_first({MIXED: text})
 
 
 def _add_batch(collector: Collector, batch: DecodedReadings) -> dict[str, Any]:

@@ -95,6 +95,8 @@ def json_lines(payload: bytes) -> list[Any] | None:
     """
     if not _JSON_LINES.match(payload):
         return None
+    if payload.count(b"\n") > VALUES_MAX:  # decoding them all would keep the other clients waiting
+        check_size(payload)
     with suppress(*JSON_ERRORS):
         return _decode_lines(payload)
     check_size(payload)

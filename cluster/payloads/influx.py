@@ -54,7 +54,7 @@ def decode_lines(text: str) -> DecodedReadings:
         tags: Pairs = [(name, _unescaped(value)) for name, value in _pairs(raw_tags)]
         time_s = seconds_at(number_of(timestamp)) if timestamp else None
         readings.append(Measured([("measurement", measurement), *fields], tags, time_s))
-    return DecodedReadings(readings, skipped, frozenset(copies))
+    return DecodedReadings(readings, skipped, frozenset(copies), broken=skipped)
 
 
 def _pairs(text: str) -> list[tuple[str, str]]:

@@ -24,6 +24,8 @@ class Preset(NamedTuple):
     """The path prefixes of a location that the server has on file. It applies only to a device that sends none."""
     suffix: str = ""
     """The end of a side topic that is read like the device's own topic, unless another payload rule matches it."""
+    batch_key: str = ""
+    """The only member of a payload that has a list of readings in place of one."""
 
 
 def _position(*objects: str) -> dict[str, list[str]]:
@@ -154,7 +156,7 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
         for root in ("homie/5", "homie")
     ),
     "telegraf": (  # the level is not called `device`, which is a tag of Telegraf's disks
-        Preset("telegraf/{host}/+", _TELEGRAF),
+        Preset("telegraf/{host}/+", _TELEGRAF, batch_key="metrics"),
         Preset("telegraf/{host}/{plugin}/{name...}", _TELEGRAF, value="{plugin}.{name}"),
     ),
 }

@@ -25,17 +25,25 @@ from msgspec import Meta
 from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_SET
 from cluster.payloads.decoded import (
+    CUT,
     DECODED_BYTES,
     DecodedReadings,
     TooLargeError,
-    TooManyReadingsError,
     UndecodableError,
     Value,
     check_readings,
 )
 from cluster.payloads.devices import DeviceTable
-from cluster.payloads.documents import UNDECODED, add_document, add_envelope, configured_position
-from cluster.payloads.flattening import ATTRIBUTES, INTEGER_LOWEST, NAME_BYTES, STRING_BYTES, Collector, encoded_bytes
+from cluster.payloads.documents import UNDECODED, add_document, add_envelope, add_mixed, configured_position
+from cluster.payloads.flattening import (
+    ATTRIBUTES,
+    INTEGER_LOWEST,
+    NAME_BYTES,
+    STRING_BYTES,
+    Collector,
+    encoded_bytes,
+    named_values,
+)
 from cluster.payloads.formats import (
     DECODERS,
     JSON_ERRORS,
@@ -49,12 +57,12 @@ from cluster.payloads.formats import (
 from cluster.payloads.garbage import without_collections
 from cluster.payloads.positions import COORDINATES
 from cluster.payloads.rules import AUTO, PayloadRule, TopicMeaning, compile_rules, meaning_of
-from cluster.payloads.senml import is_pack
+from cluster.payloads.senml import is_pack, resolve_pack
 from cluster.payloads.sharing import Described
 from cluster.payloads.sparkplug import METRICS_MAX, SOURCE_NAMES, SparkplugDecoder, in_parts, is_sparkplug_topic
-from cluster.payloads.splitting import divided, parts_of
+from cluster.payloads.splitting import divided, is_batch, parts_of
 from cluster.payloads.text import short_text
-from cluster.payloads.unread import NO_ROOT, NO_VALUES, SPLIT_ADVICE, TOO_LARGE, UNKNOWN_ALIASES, DecodingLosses
+from cluster.payloads.unread import NO_ROOT, NO_VALUES, TOO_LARGE, UNKNOWN_ALIASES, DecodingLosses
 
 PUBLICATION_BYTES: Final = 1 << 20
 
@@ -89,6 +97,27 @@ class _Message(NamedTuple):
     user: str | None
     fixed: Mapping[str, Value]
     """The values that the user's role sets."""
+
+
+class _Decoded(NamedTuple):
+    """The result of decoding a payload."""
+
+    document: Any = None
+    text: str | None = None
+    """The whole payload, if it is also an attribute, like any other short text."""
+    problem: str = ""
+    """Why the payload could not be decoded, or ""."""
+
+
+class _Collected(NamedTuple):
+    """The readings of a message."""
+
+    collectors: list[Collector]
+    """There is at least one."""
+    problem: str
+    """Why the payload itself yields no attributes, or ""."""
+    excess: str = ""
+    """Why the message is too large to be split, or ""."""
 
 
 def _read_word(payload: bytes, meaning: TopicMeaning) -> dict[str, Value] | None:
@@ -200,38 +229,42 @@ class PayloadReader:
     ) -> list[dict[str, Value]]:
         """Return the attributes of each reading in a message, in order. The arguments are those of `attributes`.
 
-        There is at least one, and exactly one unless the topic's rule has `split`.
-
-        Raises:
-            TooManyReadingsError: The message is too large to be split.
+        There is at least one. A message stays whole if its rule has `split: false`, or if it is too large to be split.
         """
         meaning = self.meaning(topic)
-        if not meaning.split:
-            return [self.attributes(topic, payload, taken, content_type)]
         capacity = self.attributes_max - taken - 1 - len(meaning.attributes)  # 1 is for `topic`
-        is_plain = meaning.is_plain and fast_paths.ENABLED
-        try:
-            readings = self._read_flat_list(topic, payload, capacity) if is_plain else None
-            if readings is None:
-                message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
-                collectors, problem = self._collect_split(message, capacity)
-                readings = [one.finish() for one in collectors]
-                if problem:
-                    self.losses.record(topic, payload, self.client_id, meaning, problem)
-                if lossy := [one for one in collectors if one.skipped]:
-                    self._record_skipped(topic, meaning, sum(one.skipped for one in lossy), lossy[0])
-        except TooLargeError as error:
-            self.losses.record(topic, payload, self.client_id, meaning, f"{error} and was refused")
-            raise _refusal(error) from None
-        levels = {**meaning.attributes, "topic": topic}
+        if values := self._read_simple(topic, payload, meaning, capacity, content_type):
+            return [values]
+        splits = meaning.splits(payload)
+        is_plain = splits and meaning.is_plain and fast_paths.ENABLED
+        readings = self._read_flat_list(topic, payload, capacity) if is_plain else None
+        if readings is None:
+            message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
+            collected = self._collect(message, capacity, splits=splits)
+            readings = [one.finish() for one in collected.collectors]
+            self._record_losses(message, collected)
+        levels = {**meaning.attributes, "topic": topic}  # set last, so that a payload cannot spoof its topic
         for one in readings:
             one.update(levels)
         return readings
 
+    def single(self, topic: str, payload: bytes, meaning: TopicMeaning) -> dict[str, Value] | None:
+        """Like `readings` with one attribute taken, but return None at once for a payload that is to be split."""
+        capacity = self.attributes_max - 2 - len(meaning.attributes)
+        if values := self._read_simple(topic, payload, meaning, capacity, None):
+            return values
+        message = _Message(topic, payload, meaning, None, self.user, _NOTHING_FIXED)
+        decoded = self._decoded(message, splits=(splits := meaning.splits(payload)))
+        if splits and is_batch(decoded.document, meaning.root):
+            return None
+        collector = Collector(capacity, self.string_bytes)
+        problem = self._collect_whole(collector, message, decoded)
+        return self._whole_attributes(message, _Collected([collector], problem))
+
     def attributes(
         self, topic: str, payload: bytes, taken: int = 0, content_type: str | None = None
     ) -> dict[str, Value]:
-        """Return a new dict with the attributes of a whole message, whether or not its rule has `split`.
+        """Return a new dict with the attributes of a whole message, however many readings it has.
 
         Payloads and values that yield no attribute are recorded in `losses`.
 
@@ -240,29 +273,42 @@ class PayloadReader:
             taken: The number of attributes that the caller will add, which count towards the limit.
             content_type: The media type that the publisher declares for the payload.
         """
-        meaning, capacity = _WITHOUT_RULE, self.attributes_max - taken - 1
-        if self._rules:
-            meaning = self._known.get(topic) or self.meaning(topic)
-            capacity -= len(meaning.attributes)
-        values = None
-        if meaning.is_plain and fast_paths.ENABLED:
-            last_object = payload.rfind(b"{")
-            if last_object == 0:  # the only brace is the first byte, so nothing is nested
-                values = self._read_flat(payload, capacity)
-            elif last_object > 0:
-                values = self._read_nested(payload, capacity)
-            elif len(payload) <= _WORD_BYTES <= self.string_bytes and capacity > 0 and not content_type:
-                values = _read_word(payload, meaning)
-        if not values:
-            collector = Collector(capacity, self.string_bytes)
-            message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
-            problem, count = self._collect_message(collector, message)
-            values = collector.finish()
-            self._record_losses(message, collector, problem, count)
-        # Set these last, so that a payload cannot spoof its topic.
-        if meaning.attributes:
-            values |= meaning.attributes
-        values["topic"] = topic
+        meaning = self.meaning(topic)
+        capacity = self.attributes_max - taken - 1 - len(meaning.attributes)
+        if values := self._read_simple(topic, payload, meaning, capacity, content_type):
+            return values
+        message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
+        return self._whole_attributes(message, self._collect(message, capacity, splits=False))
+
+    def _read_simple(
+        self, topic: str, payload: bytes, meaning: TopicMeaning, capacity: int, content_type: str | None
+    ) -> dict[str, Value] | None:
+        """The fast path for a payload that is certainly one reading. Return None for any other payload."""
+        if not (meaning.is_plain and fast_paths.ENABLED):
+            return None
+        last_object = payload.rfind(b"{")
+        if last_object == 0:  # the only brace is the first byte, so nothing is nested
+            values = self._read_flat(payload, capacity)
+        elif last_object > 0:
+            values = self._read_nested(payload, capacity)
+        elif len(payload) <= _WORD_BYTES <= self.string_bytes and capacity > 0 and not content_type:
+            values = _read_word(payload, meaning)
+        else:
+            return None
+        if values:
+            # Set these last, so that a payload cannot spoof its topic.
+            if meaning.attributes:
+                values |= meaning.attributes
+            values["topic"] = topic
+        return values
+
+    def _whole_attributes(self, message: _Message, collected: _Collected) -> dict[str, Value]:
+        [collector] = collected.collectors
+        values = collector.finish()
+        if collected.problem or collector.skipped:
+            self._record_losses(message, collected)
+        values |= message.meaning.attributes
+        values["topic"] = message.topic
         return values
 
     def may_divide(self, topic: str, payload: bytes) -> bool:
@@ -270,21 +316,22 @@ class PayloadReader:
         is_long = len(payload) > self.attributes_max
         return is_long and (is_sparkplug_topic(topic) or self.meaning(topic).format == "sparkplug")
 
+    @without_collections
     def parts(self, topic: str, payload: bytes, taken: int, content_type: str | None) -> list[dict[str, Value]]:
         """Like `attributes`, but divide a message whose metrics do not fit, instead of dropping the last ones."""
         meaning = self.meaning(topic)
         levels = {**meaning.attributes, "topic": topic}
         message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
         collector = Collector(capacity := self.attributes_max - taken - len(levels), self.string_bytes)
-        problem, count = self._collect_message(collector, message)
+        problem = self._collect_whole(collector, message, decoded := self._decoded(message))
         parts = [collector.finish()]
         batch = collector.batch if collector.cut else ()
         measured = {name for one in batch if one.is_live for name, _ in one.values} - SOURCE_NAMES
         if not measured <= parts[0].keys():  # or a metric is an array or invalid, which only a second reading shows
-            self._collect_message(whole := Collector(2 * METRICS_MAX, self.string_bytes), message)
+            self._collect_whole(whole := Collector(2 * METRICS_MAX, self.string_bytes), message, decoded)
             if not measured.isdisjoint(whole.found.keys() - parts[0].keys()):
                 collector, parts = whole, divided(whole.found, measured, capacity)
-        self._record_losses(message, collector, problem, count)
+        self._record_losses(message, _Collected([collector], problem))
         return [one | levels for one in parts]
 
     def attributes_again(
@@ -297,17 +344,16 @@ class PayloadReader:
         Args:
             fixed: The values that the role sets. They select the row of the device table.
         """
-        meaning = self.meaning(topic)
-        collector = Collector(self.attributes_max - len(meaning.attributes) - 1, self.string_bytes)
-        self._collect_message(collector, _Message(topic, payload, meaning, content_type, user, fixed))
-        return {**collector.finish(), **meaning.attributes, "topic": topic}
+        message = _Message(topic, payload, self.meaning(topic), content_type, user, fixed)
+        [(attributes, _)] = self._read_again(message, splits=False)
+        return attributes
 
     def readings_again(
         self, topic: str, payload: bytes, content_type: str | None, user: str, fixed: Mapping[str, Value]
     ) -> list[dict[str, Value]]:
-        """Like `attributes_again`, but return each reading. Raises TooManyReadingsError."""
+        """Like `attributes_again`, but return each reading."""
         message = _Message(topic, payload, self.meaning(topic), content_type, user, fixed)
-        return [attributes for attributes, _ in self._read_again(message, traces=False)]
+        return [attributes for attributes, _ in self._read_again(message, splits=message.meaning.splits(payload))]
 
     def describe(self, topic: str, payload: bytes, content_type: str | None = None, user: str = "") -> list[Described]:
         """Like `readings_again`, but also report which names share a value, and what was skipped. This is slow."""
@@ -316,36 +362,34 @@ class PayloadReader:
         if is_flat and (found := self._read_flat(payload, self.attributes_max - 1 - len(meaning.attributes))):
             return [Described({**found, **meaning.attributes, "topic": topic}, {}, skipped=0, skips=[], is_blind=False)]
         message = _Message(topic, payload, meaning, content_type, user, _NOTHING_FIXED)
-        return [one.describe(attributes) for attributes, one in self._read_again(message, traces=True)]
+        readings = self._read_again(message, splits=meaning.splits(payload), traces=True)
+        return [one.describe(attributes) for attributes, one in readings]
 
-    def _read_again(self, message: _Message, *, traces: bool) -> list[tuple[dict[str, Value], Collector]]:
+    def describe_whole(self, topic: str, payload: bytes, content_type: str | None) -> Described:
+        """Like `describe`, for a message that was published as one publication, however many readings it has."""
+        message = _Message(topic, payload, self.meaning(topic), content_type, "", _NOTHING_FIXED)
+        [(attributes, collector)] = self._read_again(message, splits=False, traces=True)
+        return collector.describe(attributes)
+
+    def _read_again(
+        self, message: _Message, *, splits: bool, traces: bool = False
+    ) -> list[tuple[dict[str, Value], Collector]]:
         levels = {**message.meaning.attributes, "topic": message.topic}
-        capacity = self.attributes_max - len(levels)
-        if message.meaning.split:
-            try:
-                collectors, _ = self._collect_split(message, capacity, traces=traces)
-            except TooLargeError as error:
-                raise _refusal(error) from None
-        else:
-            collectors = [Collector(capacity, self.string_bytes, traces=traces)]
-            self._collect_message(collectors[0], message)
-        return [({**one.finish(), **levels}, one) for one in collectors]
+        collected = self._collect(message, self.attributes_max - len(levels), splits=splits, traces=traces)
+        return [({**one.finish(), **levels}, one) for one in collected.collectors]
 
-    def _record_losses(self, message: _Message, collector: Collector, problem: str, count: int) -> None:
+    def _record_losses(self, message: _Message, collected: _Collected) -> None:
         topic, payload, meaning = message[:3]
-        if problem:
-            self.losses.record(topic, payload, self.client_id, meaning, problem)
-        if count > 1 and not (meaning.split or meaning.about(payload)):
-            self.losses.record_unsplit(topic, self.client_id, count)
-        if collector.skipped:
-            self._record_skipped(topic, meaning, collector.skipped, collector)
-
-    def _record_skipped(self, topic: str, meaning: TopicMeaning, count: int, first: Collector) -> None:
-        if meaning.side and meaning.side.kind in ("discovery", "bridge"):  # large by design, and without readings
-            self.losses.skipped += count
-            return
-        advice = SPLIT_ADVICE if first.cut and not meaning.split and is_sparkplug_topic(topic) else ""
-        self.losses.record_skipped(topic, self.client_id, count, first.skips, advice)
+        if collected.problem:
+            self.losses.record(topic, payload, self.client_id, meaning, collected.problem)
+        if lossy := [one for one in collected.collectors if one.skipped]:
+            count = sum(one.skipped for one in lossy)
+            if meaning.side and meaning.side.kind in ("discovery", "bridge"):  # large by design, and without readings
+                self.losses.skipped += count
+            else:
+                self.losses.record_skipped(topic, self.client_id, count, lossy[0].skips)
+        if collected.excess:
+            self.losses.record_whole(topic, self.client_id, collected.excess)
 
     def record_too_large(self, topic: str, payload: bytes) -> None:
         """Record that the caller dropped a payload's attributes, because the publication would be too large."""
@@ -375,7 +419,7 @@ class PayloadReader:
     def _read_flat(self, payload: bytes, capacity: int) -> dict[str, Value] | None:
         """Decode a flat JSON object that is within all limits. Return None for any other payload.
 
-        This is several times faster than `_collect_message`, because the decoder checks the limits. Payloads with a
+        This is several times faster than `_collect_whole`, because the decoder checks the limits. Payloads with a
         backslash are excluded, since an escape could put a null character into a name.
         """
         if len(payload) > self.string_bytes or _BACKSLASH in payload:
@@ -387,9 +431,7 @@ class PayloadReader:
         return values if len(values) <= capacity and "topic" not in values else None
 
     def _read_flat_list(self, topic: str, payload: bytes, capacity: int) -> list[dict[str, Value]] | None:
-        """Like `_read_flat`, for one such object or a list of them. Raises TooLargeError."""
-        if payload.rfind(b"{") == 0:
-            return [one] if (one := self._read_flat(payload, capacity)) else None
+        """Like `_read_flat`, for a list of such objects that can be split."""
         if payload[:1] != b"[" or len(payload) > self.string_bytes or _BACKSLASH in payload or b'"topic"' in payload:
             return None
         try:
@@ -398,7 +440,12 @@ class PayloadReader:
             return None
         if not readings or not all(readings) or max(map(len, readings)) > capacity or is_pack(readings):
             return None
-        check_readings(len(readings), len(readings) * len(topic))
+        if b'"value"' in payload and any(named_values(readings)):
+            return None
+        try:
+            check_readings(len(readings), len(readings) * len(topic))
+        except TooLargeError:
+            return None
         return readings
 
     def _read_nested(self, payload: bytes, capacity: int) -> dict[str, Value] | None:
@@ -418,57 +465,51 @@ class PayloadReader:
         return values if size <= NAME_BYTES or max(map(len, values)) <= _NAME_CHARACTERS else None
 
     @without_collections
-    def _collect_message(self, collector: Collector, message: _Message) -> tuple[str, int]:
-        """Add the attributes of a whole message to `collector`.
-
-        Returns the reason if the payload itself yields no attributes, otherwise "", and the number of its readings.
-        """
-        if not message.payload:
-            return "", 0  # an empty message clears a retained one, and is no reading
-        meaning = message.meaning
-        document, problem, count = None, "", 0
-        if meaning.format != "none":
+    def _collect(self, message: _Message, capacity: int, *, splits: bool, traces: bool = False) -> _Collected:
+        """Collect each reading of a message if it `splits` and is within the limits, and else the whole message."""
+        decoded, excess = self._decoded(message, splits=splits), ""
+        if splits and is_batch(decoded.document, message.meaning.root):
             try:
-                document, text = self._decode(message)
-            except UndecodableError as error:
-                problem = str(error)
-            else:
-                if text:
-                    collector.add(meaning.value, text)
-                    if collector.trace is not None:
-                        collector.trace.raw_text_name = meaning.value
-                document, problem, count = add_document(collector, document, meaning, message.topic)
-                self._expand_lists(collector, message)
-                if not problem and not collector.found:
-                    problem = NO_ROOT if meaning.root else NO_VALUES
+                return self._collect_split(message, decoded.document, capacity, traces=traces)
+            except TooLargeError as error:
+                excess = str(error)
+            if message.meaning.format == "sparkplug" or is_sparkplug_topic(message.topic):
+                decoded = self._decoded(message)  # its metrics are grouped differently
+        collector = Collector(capacity, self.string_bytes, traces=traces)
+        return _Collected([collector], self._collect_whole(collector, message, decoded), excess)
+
+    def _collect_whole(self, collector: Collector, message: _Message, decoded: _Decoded) -> str:
+        """Add the attributes of a whole message to `collector`. Return why the payload yields none, or ""."""
+        if not message.payload:
+            return ""  # an empty message clears a retained one, and is no reading
+        meaning, (document, text, problem) = message.meaning, decoded
+        differing: list[str] = []
+        if meaning.format != "none" and not problem:
+            if text:
+                collector.add(meaning.value, text)
+                if collector.trace is not None:
+                    collector.trace.raw_text_name = meaning.value
+            document, problem, differing = add_document(collector, document, meaning, message.topic)
+            self._expand_lists(collector, message, message.payload)
+            if not problem and not collector.found:
+                problem = NO_ROOT if meaning.root else NO_VALUES
         if not meaning.is_plain:
             self._add_configured(collector, message, document)
-        return problem, count
+        if differing:
+            add_mixed(collector, differing, meaning, self.devices)
+        return problem
 
-    @without_collections
-    def _collect_split(self, message: _Message, capacity: int, *, traces: bool = False) -> tuple[list[Collector], str]:
-        """Collect each reading of a message. Raises TooLargeError.
-
-        Returns at least one collector, and the reason if the payload yields no attributes, otherwise "".
-        """
-        meaning, payload = message.meaning, message.payload
-        groups, problem = [], ""
-        if payload and meaning.format != "none":
-            try:
-                lines = json_lines(payload) if meaning.format in (AUTO, "json") else None
-                groups = parts_of(lines or self._decode(message, splits=True)[0], meaning.root)
-                # The payload was decoded. This reason is returned only if no reading turns out to have a value.
-                problem = NO_ROOT if meaning.root else NO_VALUES
-            except TooLargeError:
-                raise
-            except UndecodableError as error:
-                problem = str(error)
+    def _collect_split(self, message: _Message, document: Any, capacity: int, *, traces: bool) -> _Collected:
+        """Collect each reading of a batch. Raises TooLargeError."""
+        meaning, groups = message.meaning, parts_of(document, message.meaning.root)
+        problem = NO_ROOT if meaning.root else NO_VALUES  # unless a reading turns out to have a value
         collectors: list[Collector] = []
         unassigned = Collector(capacity, self.string_bytes, traces=traces)  # counts what belongs to no reading
         inherited, envelope = unassigned, None  # the latest envelope's attributes, and that envelope
-        size_bytes = 0
+        size_bytes = unread = 0
         # A group is a list of readings, and the envelope that surrounds them in the payload.
-        for envelope, readings, skipped, copies, left_out in groups:
+        for envelope, readings, skipped, copies, left_out, broken in groups:
+            unread += broken
             if skipped and is_sparkplug_topic(message.topic):
                 problem = UNKNOWN_ALIASES
             unassigned.skip("", UNDECODED, skipped)
@@ -476,7 +517,7 @@ class PayloadReader:
                 unassigned.skip(name, reason)
             inherited = Collector(capacity, self.string_bytes, traces=traces)
             add_envelope(inherited, envelope, readings[0] if readings else None, meaning)
-            self._expand_lists(inherited, message)
+            self._expand_lists(inherited, message, b"")
             unassigned.take_skips(inherited)
             for reading in readings:
                 collector = Collector(capacity, self.string_bytes, traces=traces)
@@ -488,6 +529,7 @@ class PayloadReader:
                     collector.add(meaning.value, reading)
                 if not (collector.found or (collector.lists and meaning.lists)):
                     unassigned.take_skips(collector)
+                    unread += bool(collector.skipped)
                     if not collector.skipped and len(readings) > 1:
                         unassigned.skip("", "empty readings")
                     continue
@@ -496,7 +538,7 @@ class PayloadReader:
                     collector.cut_names |= inherited.cut_names
                     collector.add_members(one for one in inherited.found.items() if one[0] not in collector.found)
                 if collector.lists:
-                    self._expand_lists(collector, message)
+                    self._expand_lists(collector, message, b"")
                 if collector.trace is not None and inherited.trace is not None:
                     collector.trace.copied_all((*copies, *inherited.trace.copies))
                 if not meaning.is_plain:
@@ -509,14 +551,36 @@ class PayloadReader:
         if collectors:
             # Skipped values that belong to no reading are reported once, with the first.
             collectors[0].take_skips(unassigned)
-            return collectors, ""
+            if unread:
+                # These may belong to anybody. One reading without values stands for them, so that the original reaches
+                # only a role that needs no values.
+                collectors.insert(0, Collector(capacity, self.string_bytes, traces=traces))
+                collectors[0].add(CUT, unread)
+                check_readings(len(collectors))
+            return _Collected(collectors, "")
         # A message without readings is still published, with the values of its envelope and of its payload rule.
         unassigned.found = inherited.found
-        if payload and not meaning.is_plain:
+        if not meaning.is_plain:
             self._add_configured(unassigned, message, envelope)
-        return [unassigned], problem
+        return _Collected([unassigned], problem)
 
-    def _decode(self, message: _Message, *, splits: bool = False) -> tuple[Any, str | None]:
+    def _decoded(self, message: _Message, *, splits: bool = False) -> _Decoded:
+        """Decode a payload. With `splits`, a preset's batch is unwrapped, and Sparkplug metrics are grouped by time."""
+        if not message.payload or message.meaning.format == "none":
+            return _Decoded()
+        try:
+            document, text = self._decode(message, splits=splits)
+        except UndecodableError as error:
+            return _Decoded(problem=str(error))
+        batch_key = message.meaning.batch_key if splits else ""
+        if batch_key and type(document) is dict and len(document) == 1 and type(document.get(batch_key)) is list:
+            document = document[batch_key]
+        if type(document) is list and not message.meaning.root and is_pack(document):
+            with suppress(UndecodableError):
+                document = resolve_pack(document)
+        return _Decoded(document, text)
+
+    def _decode(self, message: _Message, *, splits: bool) -> tuple[Any, str | None]:
         """Decode a payload in the format that its rule, content type, topic or bytes indicate, in that order.
 
         Returns the document, and the whole payload if it is also an attribute, like any other short text.
@@ -524,6 +588,8 @@ class PayloadReader:
         topic, payload, meaning, content_type, user, _ = message
         if meaning.format == "sparkplug":
             return self._decode_sparkplug(topic, payload, user, splits=splits), None
+        if b"\n" in payload and meaning.format in (AUTO, "json") and (lines := json_lines(payload)):
+            return lines, None
         if meaning.format != AUTO:
             return DECODERS[meaning.format](payload), None
         if content_type and (declared := format_of_content_type(content_type)):
@@ -531,7 +597,7 @@ class PayloadReader:
                 return DECODERS[declared](payload), None
         if payload[0] in JSON_STARTS:
             try:
-                if meaning.is_plain and not splits:  # no path of a rule can lead into the middle of a list
+                if meaning.is_plain:  # no path of a rule can lead into the middle of a list
                     return decode_json_start(payload, max(self.attributes_max, 4)), None
                 return decode_strict_json(payload), None
             except JSON_ERRORS:
@@ -552,10 +618,9 @@ class PayloadReader:
                 self._sparkplug_topics = set(self.sparkplug.declared_for(user, self._sparkplug_topics))
         return batch
 
-    def _expand_lists(self, collector: Collector, message: _Message) -> None:
+    def _expand_lists(self, collector: Collector, message: _Message, payload: bytes) -> None:
+        """Add the values in lists. `payload` is what travels with them: no bytes for the reading of a split message."""
         if collector.lists and message.meaning.lists:
-            # Split readings travel without the payload, and measuring it for each of them would take too long.
-            payload = b"" if message.meaning.split else message.payload
             collector.expand_lists(self.space_bytes(message.topic, payload))
 
     def _add_configured(self, collector: Collector, message: _Message, document: Any, reading: Any = None) -> None:
@@ -588,7 +653,3 @@ class PayloadReader:
             added |= devices.row(message.fixed, levels, added, found)
         if added:
             collector.put_first(added)
-
-
-def _refusal(error: TooLargeError) -> TooManyReadingsError:
-    return TooManyReadingsError(f"the payload {error}, which is too much to split; send it in several messages")

@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from cluster.errors import ConfigError
+from cluster.payloads.device_messages import READING
 from cluster.payloads.flattening import NAME_BYTES
 from cluster.payloads.mapping import ValueMapping
 from cluster.payloads.positions import COORDINATES, PositionSources
@@ -39,7 +40,7 @@ class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     numbers: bool | list[str] = False
     lists: bool = True
     timezone: str | None = None
-    split: bool = False
+    split: bool = True
     units_per_degree: int = 1
 
 
@@ -63,8 +64,10 @@ class TopicMeaning(msgspec.Struct, frozen=True):
 
     Set for presets, so that a preset's `root` does not break filters that use the full paths.
     """
-    split: bool = False
+    split: bool = True
     """Whether each reading of a message is a publication of its own."""
+    batch_key: str = ""
+    """See `Preset.batch_key`. A rule with a `root` has none."""
     side: About | None = None
     """The kind of message and its device, on a side topic such as that for commands (`device_messages.py`)."""
 
@@ -74,6 +77,10 @@ class TopicMeaning(msgspec.Struct, frozen=True):
         if side and (kinds := _KINDS_BY_PAYLOAD.get(side.kind)):
             return About(str(found.lastgroup), side.names) if (found := kinds.search(payload)) else None
         return side
+
+    def splits(self, payload: bytes) -> bool:
+        """Return whether a message is split. A command, a list of devices and the like have no readings."""
+        return self.split and (self.side is None or (about := self.about(payload)) is None or about.kind == READING)
 
 
 class CompiledRule:
@@ -106,7 +113,16 @@ class CompiledRule:
         root = tuple(rule.root.split(".")) if rule.root else ()
         is_plain = not (root or mapping or has_devices) and rule.format in (AUTO, "json")
         self.general = TopicMeaning(  # the part that is the same for all matching topics
-            {}, root, rule.value, rule.format, rule.lists, mapping, is_plain, rule.preset is not None, rule.split
+            {},
+            root,
+            rule.value,
+            rule.format,
+            rule.lists,
+            mapping,
+            is_plain,
+            rule.preset is not None,
+            rule.split,
+            "" if root else preset.batch_key,
         )
 
     def meaning(self, topic: str) -> TopicMeaning | None:

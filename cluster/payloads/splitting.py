@@ -1,18 +1,29 @@
-"""Finds the single readings in a decoded payload, for a payload rule with `split`.
+"""Decides which readings a decoded payload contains, for every way into the broker.
 
-A batch (SenML, line protocol, Ultralight, Sparkplug B) has its readings. Any other list has one reading for each
+A batch (SenML, line protocol, Ultralight, Sparkplug B) has its readings. A list with objects has one reading for each
 element, and several JSON objects in a row count as a list. With a `root`, the list is the one at that path, and the
 rest of the payload is the *envelope* that its readings share.
+
+Any other payload is one reading. So is a list of scalars, such as a pair of coordinates, unless a `root` names it. So
+is a list in which each element only names one value, as in `[{"name": "t", "value": 1}, {"name": "h", "value": 2}]`.
 """
 
+from collections import defaultdict
+from collections.abc import Iterator
+from functools import reduce
 from itertools import batched
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from cluster.language.cut_lists import is_in_list
-from cluster.payloads.decoded import CUT, DecodedReadings, Value, check_readings
+from cluster.language.mixed import UNLISTED
+from cluster.payloads.decoded import BROKEN, CUT, VALUES_MAX, DecodedReadings, Value, check_readings
+from cluster.payloads.flattening import NAME_KEYS, NESTING, key_name, named_values
 from cluster.payloads.mapping import child
 from cluster.payloads.senml import is_pack, resolve_pack
 from cluster.wire.split import PART
+
+_NAMED_VALUE_KEYS: Final = frozenset({*NAME_KEYS, "value", "unit", "units"})
+"""An element with any other key, such as a device or a time, is a reading of its own."""
 
 
 class SplitReadings(NamedTuple):
@@ -27,30 +38,98 @@ class SplitReadings(NamedTuple):
     """Pairs of names that the format gives to one value."""
     left_out: tuple[tuple[str, str], ...] = ()
     """The values that the decoder skipped, as pairs of a name and a reason."""
+    broken: int = 0
+    """How many of `skipped` are whole lines."""
+
+
+def is_batch(document: Any, root: tuple[str, ...]) -> bool:
+    """Return whether a document is a sequence of readings, which `parts_of` separates. It may have only one."""
+    if _is_list_of_envelopes(document, root):
+        return True
+    content = reduce(child, root, document)
+    if type(content) is DecodedReadings:
+        readings = content.readings
+        return len(readings) > 1 or bool(readings and (content.broken or not readings[0].is_live))
+    return type(content) is list and _has_readings(content, root)
+
+
+def _is_list_of_envelopes(document: Any, root: tuple[str, ...]) -> bool:
+    return bool(root) and type(document) is list and not root[0].isdecimal()
+
+
+def _has_readings(elements: list[Any], root: tuple[str, ...]) -> bool:
+    if dict not in map(type, elements):
+        return bool(root and elements)
+    are_named_values = all(type(one) is dict and one.keys() <= _NAMED_VALUE_KEYS for one in elements)
+    return not are_named_values or len(dict(named_values(elements))) < len(elements)
 
 
 def parts_of(document: Any, root: tuple[str, ...]) -> list[SplitReadings]:
     """Return a document's readings in order, grouped by envelope. Raises TooLargeError."""
-    is_list_of_envelopes = bool(root) and type(document) is list and not root[0].isdecimal()
-    documents = document if is_list_of_envelopes else [document]
+    documents = document if _is_list_of_envelopes(document, root) else [document]
     check_readings(len(documents))
     found, count = [], 0
     for one in documents:
-        content = one
-        for key in root:
-            content = child(content, key)
+        content = reduce(child, root, one)
         if type(content) is list and is_pack(content):
             content = resolve_pack(content)
-        readings = content.readings if type(content) is DecodedReadings else content
-        count += len(readings) if type(readings) is list else 1
+        is_list = type(content) is list and _has_readings(content, root)
+        count += len(content.readings) if type(content) is DecodedReadings else len(content) if is_list else 1
         check_readings(count)
         if type(content) is DecodedReadings:
             found.append(SplitReadings(_without(one, root), content.separate(), *content[1:]))
-        elif type(content) is list:
-            found.append(SplitReadings(_without(one, root), content))
+        elif is_list:
+            found.append(SplitReadings(_without(one, root), list(map(_with_named_value, content))))
         else:
-            found.append(SplitReadings(one if root else None, [content]))
+            found.append(SplitReadings(one if root else None, [content], broken=one is BROKEN and bool(root)))
     return found
+
+
+def _with_named_value(element: Any) -> Any:
+    """Add `t` to an element such as `{"name": "t", "value": 1}`, as the list would have it if it were one reading."""
+    if type(element) is not dict or "value" not in element:
+        return element
+    return element | {name: value for name, value in named_values([element]) if name not in element}
+
+
+def differing_names(content: Any, root: tuple[str, ...], value_name: str) -> list[str]:
+    """Return the entries of MIXED (`language/mixed.py`) for a message that is not split, or none for one reading.
+
+    Args:
+        content: The part of the document at the `root`.
+        value_name: The attribute of a reading that is a single value.
+    """
+    if type(content) is DecodedReadings:
+        elements, is_examined = [one.attributes() for one in content.readings], not content.broken
+    elif type(content) is list and _has_readings(content, root):
+        # Of a longer list, the decoder has built only the first and the last elements.
+        is_examined = len(content) <= VALUES_MAX and not any(one is BROKEN for one in content)
+        elements = content if len(content) <= VALUES_MAX else content[-1:]
+    else:
+        return []
+    readings = [
+        _with_named_value(one) if type(one) is dict else {value_name: one}
+        for one in elements
+        if one is not None and one != {}
+    ]
+    if is_examined:
+        return list(_differing(readings, "", 0))
+    return [UNLISTED, *_differing([{}, *readings], "", 0)]  # a reading that was not examined may differ in every name
+
+
+def _differing(objects: list[dict[Any, Any]], prefix: str, depth: int) -> Iterator[str]:
+    """Yield the paths at which some of these objects have another value than the others, or none."""
+    by_key: defaultdict[Any, list[Any]] = defaultdict(list)
+    for one in objects:
+        for key, value in one.items():
+            by_key[key].append(value)
+    for key, values in by_key.items():
+        name, kinds = f"{prefix}{key_name(key)}", set(map(type, values))
+        is_in_all = len(values) == len(objects)
+        if is_in_all and kinds == {dict} and depth < NESTING:
+            yield from _differing(values, f"{name}.", depth + 1)
+        elif not is_in_all or len(kinds) > 1 or values.count(values[0]) < len(values):
+            yield name
 
 
 def divided(whole: dict[str, Value], measured: set[str], capacity: int) -> list[dict[str, Value]]:

@@ -26,7 +26,6 @@ NO_ROOT: Final = "has no values at the rule's root"
 NO_VALUES: Final = "has no value that can be an attribute"
 TOO_LARGE: Final = "leaves no space for its attributes in a publication"
 UNKNOWN_ALIASES: Final = "has only aliases that no birth message has declared; the edge node must send its births again"
-SPLIT_ADVICE: Final = "; set `split: true` in this topic's entry of `mqtt.payloads`, so that alarms see every metric"
 _COMPRESSED: Final = (b"\x1f\x8b", b"\x78\x01", b"\x78\x9c", b"\x78\xda", b"\x28\xb5\x2f\xfd")
 """The first bytes of gzip, zlib and Zstandard data."""
 
@@ -71,9 +70,7 @@ class DecodingLosses:
         if problem != OPAQUE:  # that is ordinary MQTT, unless a sink needs the values, which then logs it
             self._log("aliases" if problem == UNKNOWN_ALIASES else "unread", topic, f"{problem}; filters see no values")
 
-    def record_skipped(
-        self, topic: str, client_id: str, count: int, skips: list[tuple[str, str]], advice: str = ""
-    ) -> None:
+    def record_skipped(self, topic: str, client_id: str, count: int, skips: list[tuple[str, str]]) -> None:
         """Count a payload's skipped values. `skips` has the name and the reason for the first of them."""
         self.skipped += count
         others = [one for one in skips if not one[1].startswith(UNUSABLE)]
@@ -83,16 +80,16 @@ class DecodingLosses:
             return
         name, reason = others[0]
         first = f"{name[:SAMPLE_CHARACTERS]!a} is {reason}" if name else f"they are {reason}"
-        problem = f"has values that were skipped ({count:,}): {first}{advice}"
-        self._record_incomplete("cut" if advice else "skipped", topic, client_id, problem)
+        problem = f"has values that were skipped ({count:,}): {first}"
+        self._record_incomplete("skipped", topic, client_id, problem)
 
-    def record_unsplit(self, topic: str, client_id: str, count: int) -> None:
-        """Record a payload with several readings, on a topic whose rule does not split them."""
+    def record_whole(self, topic: str, client_id: str, reason: str) -> None:
+        """Record a payload that is too large to be split. `reason` completes the sentence "The payload ..."."""
         problem = (
-            f"has {count:,} readings, of which filters, rules and tables see at most the newest; "
-            "set `split: true` in this topic's entry of `mqtt.payloads` to publish each"
+            f"{reason}, so it is delivered whole: filters, rules and tables see only its newest reading, "
+            "and a role must permit all of them; send it in several messages"
         )
-        self._record_incomplete("unsplit", topic, client_id, problem)
+        self._record_incomplete("whole", topic, client_id, problem)
 
     def _record_incomplete(self, kind: str, topic: str, client_id: str, problem: str) -> None:
         key, self.latest = (topic[:SAMPLE_CHARACTERS], kind), problem

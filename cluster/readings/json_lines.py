@@ -1,6 +1,6 @@
 """Reads publications from JSON Lines, plain or gzipped. Invalid lines are reported and skipped.
 
-A line gives the attributes that it would give as an MQTT payload with `split`: nested objects and lists get dotted
+A line gives the attributes that it would give as an MQTT payload: nested objects and lists get dotted
 names, and a line that is a list of objects or a SenML pack has several readings.
 """
 
@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from cluster.payloads.decoded import TooLargeError
-from cluster.payloads.flattening import flattened
-from cluster.payloads.splitting import parts_of
+from cluster.payloads.flattening import flattened, named_values
+from cluster.payloads.splitting import is_batch, parts_of
 from cluster.readings.contents import LINE_BYTES_MAX, Contents, TextSource, lines_of
 from cluster.readings.source import DAMAGED, Publication, ReadingsError, ReadingsReport
 from cluster.readings.values import ValueRefused, flatten
@@ -87,6 +87,8 @@ def readings_in_line(line: str, skipped: list[str]) -> list[Publication]:
         (parts,) = parts_of(document, ())
     except TooLargeError as error:
         raise ValueRefused(f"the line {error}; jq -c '.[]' writes each on a line of its own") from None
+    if not is_batch(document, ()) and document and type(document[0]) is dict:  # each element names one value
+        return [_reading(dict(named_values(document)), skipped)]
     if parts.skipped:
         skipped.append("a SenML pack has records that are not objects")
     return [_reading(one, skipped) for one in parts.readings or [None]]

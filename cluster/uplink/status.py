@@ -13,7 +13,7 @@ WITHHELD, DROPPED = "withheld:", "dropped:"
 """The outcomes that are counted. The last two are followed by the privacy rule or the reason."""
 EXPLANATIONS = {
     "readings": "`readings` does not include it",
-    "batch": "`readings` does not include every reading of its payload; a payload rule with `split` separates them",
+    "batch": "`readings` does not include every reading of its payload, which is not split",
     "results": "it is a result of Spark, or of a condition that `results` does not release",
     "derived": "it is the result of a condition that has used a hidden value under another name",
     "redefined": "it is the result of an earlier definition of a condition, which may reveal what the rules hide",

@@ -20,7 +20,6 @@ such reading. To *bind* a message is to enforce the role on its payload and prop
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from functools import cache
 from itertools import chain, product
 from math import prod
@@ -32,11 +31,12 @@ from cluster.errors import NotPermittedError
 from cluster.helpers import fast_paths
 from cluster.language.holds import conjunction_holds, normal_matches
 from cluster.language.inputs import atom_inputs
+from cluster.language.mixed import MIXED, mixed_names, mixed_text
 from cluster.language.normal import GeoAtom, NormalForm
 from cluster.mqtt.publishing import DIGEST_PREFIX, retained_key
 from cluster.mqtt.rule_results import property_text
 from cluster.mqtt.topics import is_topic
-from cluster.payloads.decoded import TooManyReadingsError, UndecodableError
+from cluster.payloads.decoded import CUT, UndecodableError
 from cluster.payloads.flattening import drop_excess, encoded_bytes
 from cluster.payloads.garbage import without_collections
 from cluster.payloads.reader import PayloadReader
@@ -47,7 +47,7 @@ from cluster.users.payload_binding import Stated, add_stated, stated_values, wit
 from cluster.wire.content import CONTENT, Content, content_attributes, take_content
 from cluster.wire.reserved import CARRIED, INTERNAL, REMOVED
 from cluster.wire.results import HIDDEN
-from cluster.wire.split import PART, is_reading_payload, is_split, readings_in, split_message
+from cluster.wire.split import PART, is_reading_payload, is_split, reading_payload, readings_in, split_message
 
 EVERYWHERE: Final[NormalForm] = ((),)
 MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -60,6 +60,8 @@ ALLOWED_TOPICS_MAX: Final = 32
 """Maximum number of allowed topics that are cached for one user."""
 ALLOWED_TOPIC_CHARACTERS: Final = 256  # a longer topic is not remembered
 
+_COPIES_OF_SET: Final = 8
+"""Bounds the size that a role's `set` adds to a reading, as attributes, JSON and user properties with their quotes."""
 _NO_TOPICS: Final[frozenset[str]] = frozenset()
 _TOPIC: Final = "topic"
 _FORWARDED: Final = ("origin.", "edge.")
@@ -152,8 +154,7 @@ class PublishingRights:
         is_reading = (
             content is not None
             and not is_mqtt
-            and self._takes_readings(payloads.meaning(str(values.get(_TOPIC, ""))))
-            and is_reading_payload(content.payload, values)
+            and self._is_reading(content.payload, values, payloads.meaning(str(values.get(_TOPIC, ""))))
         )
         if content is not None and not is_derived and not is_reading:  # the attributes could contradict the payload
             [values] = self._read_again(str(values[_TOPIC]), content, payloads, 1)
@@ -177,9 +178,16 @@ class PublishingRights:
             return b"%c%b%b" % (0x80 + count, publication[1:], self._appended)
         return _encode(_decode_raw(publication) | self._packed)
 
-    def _takes_readings(self, meaning: TopicMeaning) -> bool:
-        """Return whether a reading's JSON stands for itself. A gateway may split a topic that this cluster does not."""
-        return meaning.split or (self._carries and (bool(meaning.root) or meaning.format not in (AUTO, "json", "none")))
+    def _is_reading(self, payload: bytes, values: Mapping[str, Any], meaning: TopicMeaning) -> bool:
+        """Return whether a payload is the JSON of one split reading, which its topic's rule would misread."""
+        if meaning.root or meaning.format not in (AUTO, "json", "none"):
+            # A gateway may split a topic that this cluster does not.
+            return (meaning.split or self._carries) and is_reading_payload(payload, values)
+        if not meaning.split or meaning.mapping is None or meaning.mapping.position is None:
+            return False
+        # The rule would scale a position twice. A device's own JSON lacks the attributes that the rule has added.
+        own = {name: value for name, value in values.items() if not name.startswith(_FORWARDED)}
+        return payload == reading_payload(own)
 
     def _remove_reserved(self, values: dict[str, Any], payloads: PayloadReader) -> None:
         """Remove the reserved attributes and record their loss, or raise NotPermittedError if that is not allowed."""
@@ -211,7 +219,8 @@ class PublishingRights:
         if not self.is_unrestricted:
             content, readings = (self._bound_parts if is_divided else self._bound)(content, readings, payloads)
         topic = str(readings[0][_TOPIC])
-        limit = payloads.space_bytes(topic, b"")
+        # The message was split because its readings fit. What the role adds to each must not get it refused.
+        limit = payloads.space_bytes(topic, b"") + _COPIES_OF_SET * len(readings) * len(self._appended)
         message = split_message(content, topic, readings, payloads.string_bytes, limit, is_divided=is_divided)
         if message is None:
             raise NotPermittedError("permission: the readings are too large with the values that the role sets")
@@ -255,13 +264,18 @@ class PublishingRights:
             if differing := self._contradicted(stated, _same_as_text):
                 raise NotPermittedError(f"permission: the message has another {differing[0]}, which cannot be replaced")
         capacity = payloads.attributes_max - len(content_attributes(content, payloads.string_bytes))
-        for values in readings:
+        for at, values in enumerate(readings):
+            # This one stands for the broken lines. It has no values to test, and `stated` has those of the payload.
+            is_broken = at == 0 and len(readings) > 1 and values.keys() == {CUT, _TOPIC, *meaning.attributes}
             values |= self._set
+            if self._set and MIXED in values:  # the role gives every reading of a whole message the same value
+                values[MIXED] = mixed_text(name for name in mixed_names(values) if name not in self._set)
             if (excess := len(values) - capacity) > 0:
-                needed = {*self._set, *self._tested, *meaning.attributes, _TOPIC}
+                needed = {*self._set, *self._tested, *meaning.attributes, _TOPIC, MIXED}
                 expendable = (name for name in reversed(values) if name not in needed)
                 payloads.losses.skipped += drop_excess(values, expendable, excess)
-            self._check(values)
+            if not is_broken:
+                self._check(values)
             self._check_topic(values, payloads)
         self._check_readings(values, _unread(stated, readings) if len(readings) > 1 else stated, content)
         return content, readings
@@ -272,9 +286,7 @@ class PublishingRights:
         The earlier attributes may be derived from values that the role's `set` has since replaced.
         """
         message = topic, content.payload, content.content_type, self._user, self._set
-        readings: list[dict[str, Any]] = []
-        with suppress(TooManyReadingsError):
-            readings = payloads.readings_again(*message)
+        readings = payloads.readings_again(*message)
         if len(readings) != count:
             if count > 1:  # the readings have their sequence numbers already
                 raise NotPermittedError("permission: the values that the role sets change the number of readings")

@@ -1,4 +1,4 @@
-"""Encode a *split message*: an MQTT message whose payload rule has `split: true`, with the readings found in it.
+"""Encode a *split message*: an MQTT message with several readings, together with those readings.
 
 Each reading is published as an ordinary publication with its own sequence number. Its content is its own values as
 JSON, so no filter, rule, sink, stored row or uplink needs to know about splitting, and none can reveal one reading
@@ -13,9 +13,10 @@ A split message stands for all its readings wherever an MQTT message is one unit
 frame, as a will, as a retained message, and in an MQTT subscriber's queue. It is retained under the sequence number
 of its last reading. No client can forge one, because the matchers and the store reject an attribute without a name.
 
-A *divided* message is a Sparkplug message without `split` that has too many metrics for one publication. It is encoded
-in the same way, and also has the attribute PART. Its readings are called parts. The first part keeps the original
-content, so subscribers and links get the payload from it. The further parts let filters test the other metrics.
+A *divided* message is a Sparkplug message that is not split, and has too many metrics for one publication. It is
+encoded in the same way, and also has the attribute PART. Its readings are called parts. The first part keeps the
+original content, so subscribers and links get the payload from it. The further parts let filters test the other
+metrics.
 """
 
 from collections.abc import Callable, Iterable, Mapping

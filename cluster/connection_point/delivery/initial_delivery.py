@@ -29,6 +29,7 @@ from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.state.whole_messages import retained_without_forbidden
 from cluster.helpers.empty import NO_DICT
 from cluster.messages import Log, RetainedPublication
 from cluster.wire.frames import NotifyValid
@@ -130,6 +131,7 @@ class InitialDelivery:
         self._mark(session.queue, (*batch, *skipped))
         if session.guard is not None:
             batch = session.guard.admitted_retained(batch)
+        batch = retained_without_forbidden(self._table, session, batch)
         batch = addressed_retained(session, initial.number, batch)
         is_last = initial.is_exhausted
         if initial.number in session.rule_subscriptions:
@@ -172,6 +174,7 @@ class InitialDelivery:
             for key in self._mark(durable, (*batch, *skipped)):
                 # Save the watermark, so that duplicates are detected after a restart.
                 self._journal.write(SaveWatermarks({key: self._watermarks.upto(key)}))
+            batch = retained_without_forbidden(self._table, session, batch)
             batch = addressed_retained(session, initial.number, batch)
             if session.guard is not None:
                 batch = session.guard.admitted_retained(batch)

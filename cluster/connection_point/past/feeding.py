@@ -18,6 +18,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.replay import NEVER_US, Buffer, Replay
 from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.state.whole_messages import without_forbidden
 from cluster.language import decode_normal
 from cluster.users.imitations import Imitations, may_imitate
 from cluster.wire import columns
@@ -84,6 +85,7 @@ class Feeding:
             chunk = self._without_imitations(session, replay, chunk)
         if session.guard is not None and len(chunk):
             chunk = session.guard.admitted(chunk)
+        chunk = without_forbidden(self._table, session, chunk)
         if len(chunk):
             chunk = addressed(session, without_internal(session, chunk))
         if len(chunk):

@@ -8,7 +8,6 @@ from cluster.config import ClientLimits
 from cluster.connection_point.retained.store import attributes_of, well_formed
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.topics import is_reserved, is_topic
-from cluster.payloads.decoded import TooManyReadingsError
 from cluster.wire import columns
 from cluster.wire.content import take_content
 from cluster.wire.frames import ORIGINAL_TIMES, UNTIL_UNPUBLISHED, Publish
@@ -27,10 +26,7 @@ def split_message_of(
     content, topic = take_content(attributes), attributes.get("topic")
     if content is None or not is_topic(topic) or is_reserved(topic):
         return b""
-    try:
-        readings = payloads.readings_again(topic, content.payload, content.content_type, user, {})
-    except TooManyReadingsError:
-        return b""
+    readings = payloads.readings_again(topic, content.payload, content.content_type, user, {})
     message = split_message(content, topic, readings, limits.string_bytes, payloads.space_bytes(topic, b""))
     if message is None or len(readings) < 2:
         return b""

@@ -26,6 +26,8 @@ class ClientTable:
     """The sessions, by number, that may have `Session.stalled_ms` set."""
     placed: dict[str, str] = field(default_factory=dict)
     """The `PlacedReport.id` of each condition that is placed on gateways, by the client id of its session."""
+    condition_receives: dict[str, str] = field(default_factory=dict)
+    """The `Definition.receives` of each condition and shared rule, by its name."""
     indexes: dict[str, PrefixIndex] = field(default_factory=dict)
     """The index of each prefix whose sessions an operator is deleting."""
     shared_rules: SharedRules = field(init=False)

@@ -14,11 +14,14 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
+import msgspec
+
 from cluster.helpers.timestamps import unambiguous_seconds_at
-from cluster.payloads.decoded import CUT, TooManyReadingsError
+from cluster.payloads.decoded import CUT
 from cluster.payloads.degrees import degrees_of, pair_in
 from cluster.payloads.flattening import NAME_KEYS
 from cluster.payloads.mapping import ValueMapping
+from cluster.payloads.positions import COORDINATES
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.reading_time import EDGE_TIME, ORIGIN_TIME
 from cluster.payloads.rules import TopicMeaning
@@ -27,6 +30,7 @@ from cluster.payloads.sparkplug import is_sparkplug_topic
 from cluster.payloads.text import number_if_obvious, number_if_possible
 from cluster.uplink.privacy.names import Names, value_path
 from cluster.uplink.reading import Reading
+from cluster.wire.content import Content
 from cluster.wire.split import is_reading_payload
 
 TOPIC: Final = "topic"
@@ -75,7 +79,7 @@ class Account:
         # A gateway further down, or the source of a link, has its own rules.
         self._knows_rules = knows_rules and EDGE_TIME not in raw and ORIGIN_TIME not in raw
         # The payload of a split reading is generated from its attributes, so it does not show which are copies.
-        may_generate = meaning.split or not self._knows_rules or CUT in raw
+        may_generate = _may_hide_copies(meaning, raw, content) or not self._knows_rules or CUT in raw
         self._is_generated = content is None or (may_generate and is_reading_payload(content.payload, raw))
         self.may_copy_any = self._has_topic and self._is_generated and not self._knows_rules
         self._report = report = self._describe(reading, payloads)
@@ -92,14 +96,14 @@ class Account:
     def _describe(self, reading: Reading, payloads: PayloadReader) -> Described | None:
         """Decode the payload again for the reader's report, or return None if there can be none."""
         content, topic = reading.content, reading.attributes.get(TOPIC)
-        if not content or type(topic) is not str or (self.meaning.split and self._is_generated):
+        if not content or type(topic) is not str:
+            return None
+        if self._is_generated and _may_hide_copies(self.meaning, self._raw, content):
             return None
         if self.meaning.format == "sparkplug" or is_sparkplug_topic(topic):
             return None  # only the broker has the Sparkplug aliases
-        try:
-            return payloads.describe(topic, content.payload, content.content_type)[0]
-        except TooManyReadingsError:
-            return None
+        first, *others = payloads.describe(topic, content.payload, content.content_type)
+        return payloads.describe_whole(topic, content.payload, content.content_type) if others else first
 
     def _add_other_names(self) -> None:
         """Add values to `seen` under the other names by which a privacy rule may refer to them."""
@@ -147,6 +151,7 @@ class Account:
             return set()
         shared = report.shared if report else {}
         repeating = {one for name in names for one in shared.get(name, ()) if one in seen} if shared else set()
+        repeating |= {alias for name, alias in self._aliases if name in names and alias in self._raw}
         # The report covers every attribute, so it lists all copies. Comparing values would only add chance matches.
         if report and not self._is_generated and self._knows_rules and self._raw.keys() <= report.attributes.keys():
             return repeating
@@ -178,6 +183,20 @@ class Account:
         # A rule has copied from the newest reading of a batch, and the others have such values under the same names.
         batch = self._batch_readings()
         return repeating | {f"{index}.{name}" for index, values in batch.items() for name in repeating & values.keys()}
+
+
+def _may_hide_copies(meaning: TopicMeaning, raw: Mapping[str, Any], content: Content | None) -> bool:
+    """Return whether a reading may come from a split message whose decoding has copied values.
+
+    The JSON of such a reading looks like that of a device. But it has all the names that the payload rule has added,
+    and without a rule, only SenML makes copies that `_aliases` does not find: those of a position.
+    """
+    if content is None or not meaning.split:
+        return False
+    if meaning.is_plain:
+        return any(name in COORDINATES for name in raw.values())  # the unit of a SenML record
+    added = raw.keys() & meaning.mapping.sources.keys() if meaning.mapping else ()
+    return all(msgspec.json.encode(name) + b":" in content.payload for name in added)
 
 
 def may_repeat(hidden: Iterable[Any], leaving: Iterable[Any]) -> bool:

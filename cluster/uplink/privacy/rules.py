@@ -15,7 +15,8 @@ from cluster.language.cut_lists import CUT, WHOLE_LISTS, is_in_list, may_lack_el
 from cluster.language.empties import EMPTY, empties_in, empties_text
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import parse
-from cluster.language.inputs import without_terms
+from cluster.language.inputs import tree_inputs, without_terms
+from cluster.language.mixed import MIXED, UNLISTED, has_unlisted, is_mixed, mixed_names, mixed_text
 from cluster.language.normal import ABSENT, NOTHING, AnyAtom, Kinds, NormalForm
 from cluster.language.tree import EVERYTHING, Not, Tree
 from cluster.messages import Definition
@@ -133,6 +134,8 @@ class Privacy:
             included = [evaluate(self._readings_filter, one) for one in account.readings()]
             if is_further_part(reading.attributes) and tests_metrics(self._readings_filter):
                 return Withheld("batch")  # the filter may exclude the message for a metric in another part
+            if included[0] and has_unlisted(reading.attributes, tree_inputs(self._readings_filter)):
+                return Withheld("batch")  # `included` lacks some of its readings
             if not all(included):
                 return Withheld("batch" if included[0] else "readings")  # the first entry is for the whole reading
         if self._never is not None and (label := self._never.label(account)):
@@ -288,6 +291,9 @@ class Privacy:
         attributes.pop(WHOLE_LISTS, None)  # it may name a private list, or one that has just lost elements
         if may_lack_elements(raw) and CUT not in attributes and any(map(is_in_list, attributes)):
             attributes[WHOLE_LISTS] = ""  # or `all` would take the rest of a list for the whole
+        if MIXED in raw:  # it must not name a private value, and the roles upstream need it for the others
+            left = mixed_text(name for name in attributes if name != MIXED)
+            attributes[MIXED] = mixed_text(one for one in mixed_names(raw) if one == UNLISTED or is_mixed(one, left))
         for coarsener in self._coarseners:
             coarsened = coarsener.coarsened(attributes, paths)
             if coarsener.is_place:  # two coordinates are never equal by chance, whoever has copied them

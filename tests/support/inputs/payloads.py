@@ -2,15 +2,17 @@
 
 import struct
 
+from cluster.language.mixed import MIXED
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 
 
 def read(payload, topic="t", content_type=None, **rule):
-    """Return a payload's attributes without `topic`. The keyword arguments form a payload rule for all topics."""
+    """Return a payload's attributes without `topic` and MIXED. The keyword arguments form a rule for all topics."""
     reader = PayloadReader((PayloadRule(**{"topic": "" if "preset" in rule else "#", **rule}),) if rule else ())
     found = reader.attributes(topic, payload.encode() if isinstance(payload, str) else payload, 0, content_type)
     assert found.pop("topic") == topic
+    found.pop(MIXED, None)
     return found
 
 

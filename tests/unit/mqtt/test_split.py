@@ -224,17 +224,16 @@ def test_a_role_accepts_or_refuses_all_readings():
 
 @pytest.mark.parametrize(
     ("payload", "properties", "text"),
-    [(series(1001), (), "1,000 readings"), (series(1000), (("note", "x" * 5000),), "1000 readings take more than")],
+    [(series(1001), (), "1,000 readings"), (series(1000), (("note", "x" * 5000),), "exceed the size of a message")],
     ids=["count", "size"],
 )
-def test_too_many_readings_are_refused_with_the_limit(payload, properties, text):
+def test_too_many_readings_are_delivered_whole(payload, properties, text):
     site = site_with()
     watcher, logger = site.device("watcher", "log/#"), site.device("logger")
     [answer] = publish(logger, payload, properties=Properties(user_property=properties))
-    assert (answer.reason, text in answer.properties.reason_string) == (Reason.QUOTA_EXCEEDED, True)
-    assert any("publication refused" in line and text in line for line in site.log)
-    publish(logger, series(1000))
-    assert watcher.messages() == [("log/a", series(1000))]
+    assert answer.reason == Reason.SUCCESS
+    assert any("delivered whole" in line and text in line for line in site.log)
+    assert watcher.messages() == [("log/a", payload)]
 
 
 def test_a_will_is_split_and_readings_keep_the_properties():

@@ -267,16 +267,16 @@ def test_a_large_birth_is_split_by_size(count, parts):
     assert reader.readings_again("spBv1.0/g/DBIRTH/n/d", birth, None, "", {}) == found
 
 
-def test_a_large_birth_that_is_not_split_keeps_its_identity_and_names_the_setting():
+def test_a_large_birth_that_is_not_split_keeps_its_identity():
     birth = sparkplug(*(metric(name=f"Tag{n}", int=n) for n in range(400)), metric(name="bdSeq", long=3))
     reader = PayloadReader()
     found = reader.attributes("spBv1.0/g/NBIRTH/n", birth)
     assert found.items() >= {"bdSeq": 3, "node": "n", "message_type": "NBIRTH", "time": 1_780_000_000}.items()
-    assert "set `split: true`" in reader.losses.take_notices()[0]
+    assert "values that were skipped" in reader.losses.take_notices()[0]
 
 
 @pytest.mark.parametrize(("count", "parts"), [(240, 1), (260, 2), (2000, 9)])
-def test_a_large_birth_is_divided_by_default(count, parts):
+def test_a_large_birth_is_divided_without_split(count, parts):
     birth = sparkplug(*(metric(name=f"Tag{n}", int=n) for n in range(count)), metric(name="bdSeq", long=3))
     reader = PayloadReader()
     found = reader.parts("spBv1.0/g/DBIRTH/n/d", birth, 1, None)

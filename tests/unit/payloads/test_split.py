@@ -7,8 +7,10 @@ import cbor2
 import pytest
 
 from cluster.client.core.attributes import AttributePacker
+from cluster.language import normal_matches, parse
+from cluster.language.mixed import matches_every_reading
 from cluster.payloads import unread
-from cluster.payloads.decoded import CUT, READINGS_MAX, TooManyReadingsError
+from cluster.payloads.decoded import CUT, READINGS_MAX
 from cluster.payloads.devices import DeviceTable
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
@@ -23,7 +25,7 @@ def encoded(payload):
 
 
 def splitting(**rule):
-    return PayloadReader((PayloadRule(**{"topic": "#", "split": True, **rule}),))
+    return PayloadReader((PayloadRule(**{"topic": "#", **rule}),))
 
 
 def split(payload, **rule):
@@ -53,8 +55,13 @@ def split(payload, **rule):
             [{"t": 1, "time_offset": -30}, {"t": 2}, {"t": 3}],
         ),
         ({"t": 1, "list": [2]}, [{"t": 1, "list.0": 2}]),
+        ([40.4, -3.7], [{"0": 40.4, "1": -3.7}]),
+        ([TWO[0]], TWO[:1]),
+        ([{"name": "t", "value": 1}], [{"t": 1, "0.name": "t", "0.value": 1}]),
+        ([{"name": "t", "value": 1}] * 2, [{"name": "t", "value": 1, "t": 1}] * 2),
+        ([{"n": "t", "v": 1, "t": -30}], [{"t": 1, "time_offset": -30}]),
         ("21.70", [{"value": 21.7}]),
-        *((nothing, [{}]) for nothing in (b"", b"[]", b"[{}]", b"null", b"\xff\xd8\xff\xe0")),
+        *((nothing, [{}]) for nothing in (b"", b"[{}]", b"null", b"\xff\xd8\xff\xe0")),
     ],
 )
 def test_each_reading_has_its_own_attributes(payload, expected):
@@ -78,9 +85,48 @@ def test_a_preset_does_not_show_one_reading_the_others():
     assert first == TWO[0] | {"fCnt": 7}
 
 
+def test_a_batch_of_telegraf_in_json_is_split():
+    metrics = [{"tags": {"host": "a"}, "fields": {"t": t}, "timestamp": AT + t} for t in (1, 2)]
+    found = split({"metrics": metrics}, preset="telegraf")
+    assert [(one["station"], one["fields.t"], one["time"]) for one in found] == [("a", 1, AT + 1), ("a", 2, AT + 2)]
+
+
+def test_a_list_of_devices_is_no_batch_of_readings():
+    reader = PayloadReader((PayloadRule(preset="zigbee2mqtt"),))
+    assert len(reader.readings("zigbee2mqtt/bridge/devices", encoded(TWO))) == 1
+
+
+@pytest.mark.parametrize(
+    ("payload", "rule", "text", "expected"),
+    [
+        (TWO, {}, "t > 10", True),
+        (TWO, {}, "t < 50", False),
+        ([{"m": {"c": "x", "t": t}} for t in range(400)], {}, 'm.c == "x"', True),
+        ([{"m": {"c": "x", "t": t}} for t in range(400)], {}, "m.t > 0", False),
+        ([{"secret": 1}, {"t": 1}], {}, "missing secret", False),
+        ([{"t": 1}] * 6000 + [{"secret": 1}] + [{"t": 1}] * 6000, {}, "missing secret", False),
+        ([{"on": 1}, {"on": True}], {}, "on == true", False),
+        ([{"to": ["a"]}, {"to": ["b"]}], {}, 'any(to) == "b"', False),
+        (TWO, {"attributes": {"station": "id"}}, 'station == "b"', False),
+        ([one | {"station": "b"} for one in TWO], {"attributes": {"station": "id"}}, 'station == "b"', False),
+        (TWO, {"topic": "{id}", "attributes": {"station": "id"}}, 'id == "t" and station == "t"', True),
+        (TWO, {}, 'owner == "bea"', False),
+        ([TWO[1], TWO[1] | {"t": 5}], {}, 'owner == "bea"', True),
+    ],
+)
+def test_a_permission_must_hold_for_every_reading_of_a_whole_message(payload, rule, text, expected):
+    devices = DeviceTable("id", {"a": {"owner": "ana"}, "b": {"owner": "bea"}})
+    reader = PayloadReader((PayloadRule(**{"topic": "#", "split": False, **rule}),), devices=devices)
+    [found], form = reader.readings("t", encoded(payload)), parse(text).normal_form
+    assert normal_matches(form, found), "the newest reading must match"
+    assert matches_every_reading(form, found) == expected
+
+
 def test_a_broken_line_costs_only_its_own_reading():
     reader = splitting()
-    assert [one["t"] for one in reader.readings("t", b'{"t":1}\n{"t":\n{"t":3}\n{"t":4')] == [1, 3]
+    assert reader.readings("t", b'{"t":1}\n{"t":\n{"t":3}\n{"t":4') == [
+        {"topic": "t", **one} for one in ({CUT: 2}, {"t": 1}, {"t": 3})
+    ]
     assert reader.losses.skipped == 2
 
 
@@ -94,11 +140,10 @@ def test_a_broken_line_costs_only_its_own_reading():
     ],
     ids=["list", "lines", "large", "repeated envelope"],
 )
-def test_a_message_beyond_the_limits_is_refused(payload, rule, reason):
+def test_a_message_beyond_the_limits_stays_whole(payload, rule, reason):
     reader = splitting(**rule)
-    with pytest.raises(TooManyReadingsError, match=reason):
-        reader.readings("t", encoded(payload))
-    assert reader.losses.unread == 1
+    assert reader.readings("t", encoded(payload)) == [splitting(**rule).attributes("t", encoded(payload))]
+    assert any(reason in one for one in reader.losses.take_notices())
     assert len(split([{"t": 1}] * READINGS_MAX)) == READINGS_MAX
 
 
@@ -119,16 +164,15 @@ def test_damaged_payloads_give_valid_readings(rule):
         assert all(map(AttributePacker().pack, found))
 
 
-def test_several_readings_without_split_are_reported_once_per_topic(monkeypatch):
+def test_a_message_that_stays_whole_is_reported_once_per_topic(monkeypatch):
     monkeypatch.setattr(unread, "TOPICS_LOGGED", 2)
     reader = PayloadReader()
     for topic in "aabc":
-        assert [one["t"] for one in reader.readings(topic, encoded(TWO))] == [20]
-    first, last = reader.losses.take_notices()
-    assert first.startswith("topic 'a': a payload has 2 readings")
-    assert "`split: true`" in first
+        assert [one["t"] for one in reader.readings(topic, encoded(TWO * 501))] == [20]
+    first, last = (one for one in reader.losses.take_notices() if "delivered whole" in one)
+    assert first.startswith("topic 'a': a payload has more than 1,000 readings")
     assert "further topics" in last
-    assert [one["count"] for one in reader.losses.report()["incomplete"]] == [1, 1, 2]
+    assert [one["count"] for one in reader.losses.report()["incomplete"] if "whole" in one["problem"]] == [1, 1, 2]
 
 
 def test_a_cut_list_is_marked_counted_and_logged():
@@ -154,7 +198,7 @@ def test_a_cut_list_is_marked_counted_and_logged():
     ],
 )
 def test_names_that_share_a_value(payload, rule, name, others):
-    (one,) = PayloadReader((PayloadRule("#", **rule),)).describe("t", encoded(payload))
+    (one,) = PayloadReader((PayloadRule("#", **{"split": False, **rule}),)).describe("t", encoded(payload))
     assert one.shared.get(name) == others
 
 

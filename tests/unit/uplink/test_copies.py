@@ -20,12 +20,13 @@ LAT, LON = 40.417234, -3.703712
 NO_POWER, NO_NAME, NO_PATIENT = {"without": ["power"]}, {"without": ["name"]}, {"never": "exists patient"}
 POSITION = {"attributes": {"lat": "latitude", "lon": "longitude"}}
 ONE_FIELD, SCALED = {"attributes": {"lat": "p", "lon": "p"}}, POSITION | {"units_per_degree": 10**6}
+AIR = {"kind": "air"}
 AIRROHR = [{"value_type": "GPS_lat", "value": str(LAT)}, {"value_type": "GPS_lon", "value": str(LON)}]
 
 
 def outcomes(payload, rule, rules, *, topic="t", knows_rules=True, has_payload=True):
     """Return what leaves of each reading of a message."""
-    payloads = PayloadReader((PayloadRule(**{"topic": "#", **rule}),))
+    payloads = PayloadReader((PayloadRule(**{"topic": "#", "split": False, **rule}),))
     payload = payload.encode() if isinstance(payload, str) else json.dumps(payload).encode()
     privacy = Privacy(settings(**rules), b"salt", payloads if knows_rules else None)
     found = payloads.readings(topic, payload, 1)
@@ -42,6 +43,7 @@ def outcomes(payload, rule, rules, *, topic="t", knows_rules=True, has_payload=T
     [
         ({"sensordatavalues": AIRROHR}, {"preset": "sensor.community"}, {"coarsen": [PLACE]}),
         ({"m": [{"name": "power", "value": 2349}]}, {}, NO_POWER),
+        ([{"name": "power", "value": 2349}] * 2, {}, NO_POWER),
         ([{"m": [{"key": "power", "value": 1}, {"key": "power", "value": "2349"}]}] * 2, {}, {"coarsen": [POWER]}),
         ([{"latitude": LAT, "longitude": LON}] * 2, POSITION, {"coarsen": [PLACE]}),
         ([{"p": f"{LAT},{LON}"}] * 2, ONE_FIELD, {"coarsen": [PLACE]}),
@@ -74,7 +76,7 @@ def test_a_copy_does_not_leave(payload, rule, rules, split, way):
 def test_each_reading_of_a_batch_loses_its_own_copy(knows_rules):
     batch = [{"latitude": LAT, "longitude": LON, "t": 1}, {"latitude": 41.123456, "longitude": 2.123456, "t": 2}]
     (left,) = outcomes(batch, POSITION, {"coarsen": [PLACE]}, knows_rules=knows_rules)
-    assert left.reading.attributes.keys() == {"lat", "lon", "t", "0.t", "1.t", "topic"}
+    assert left.reading.attributes.keys() == {"lat", "lon", "t", "0.t", "1.t", "topic", "payload.mixed"}
 
 
 @pytest.mark.parametrize("way", [{"split": True}, {"has_payload": False}], ids=str)
@@ -135,12 +137,27 @@ def test_a_value_that_is_equal_by_chance_leaves(split, way):
         ('{"hr": 180, "patient": nan}', {}, NO_PATIENT, ["never"]),
         ({"hr": 180, "log": [*range(300), {"patient": 7}]}, {}, NO_PATIENT, ["skipped"]),
         ("m hr=180\nm,patient=7", {}, NO_PATIENT, ["skipped"]),
+        ("m hr=180\nm,patient=7", {"split": True}, NO_PATIENT, ["skipped", ""]),
+        ([AIR] * 400 + [{"kind": "door"}, AIR], {}, {"readings": 'kind == "air"'}, ["batch"]),
+        ([AIR] * 1000 + [{"kind": "door"}, AIR], {"split": True}, {"readings": 'kind == "air"'}, ["batch"]),
+        ([AIR] * 1000 + [{"patient": 7}, AIR], {"split": True}, NO_PATIENT, ["skipped"]),
         ({"wave": list(range(300)), "photo": "x" * 70_000}, {}, NO_PATIENT, [""]),
         ("hr value=180", {}, NO_PATIENT, [""]),
     ],
 )
 def test_the_filters_see_the_whole_payload(payload, rule, rules, labels):
     assert [one.rule if isinstance(one, Withheld) else "" for one in outcomes(payload, rule, rules)] == labels
+
+
+@pytest.mark.parametrize("rule", [{}, {"attributes": {"kind": "k"}}])
+def test_a_devices_compact_json_is_not_taken_for_a_split_reading(rule):
+    (left,) = outcomes('{"age":7,"station":7,"k":"air"}', rule | {"split": True}, {"without": ["age"]})
+    assert left.reading.attributes["station"] == 7
+
+
+def test_a_whole_message_leaves_with_the_public_names_in_which_its_readings_differ():
+    (left,) = outcomes([{"name": "Anabel", "t": 1}, {"name": "Berta", "t": 2}], {}, NO_NAME)
+    assert left.reading.attributes["payload.mixed"] == ",t,"
 
 
 def test_raw_does_not_release_a_hidden_value_that_is_no_attribute():

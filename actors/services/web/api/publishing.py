@@ -37,7 +37,6 @@ from cluster.helpers.duration import seconds_of
 from cluster.helpers.turns import in_turns
 from cluster.mqtt.publishing import retained_key
 from cluster.mqtt.topics import is_reserved, is_topic
-from cluster.payloads.decoded import TooManyReadingsError
 from cluster.payloads.flattening import flattened
 from cluster.payloads.mapping import child
 from cluster.readings.key_template import key_of
@@ -124,14 +123,10 @@ class Publishing:
             carried = {} if preset else content_attributes(content, string_bytes)  # the attributes with the raw payload
             reader.user, reader.client_id = caller.permission.user, client.client_id
             unread, losses.latest = losses.unread, ""
-            try:
-                # Also without a payload to carry, so that a list is cut where it would be over MQTT.
-                readings.extend(reader.readings(topic, content.payload, len(carried) or 1, content.content_type))
-            except TooManyReadingsError as error:
-                raise HttpError(413, "too_large", error.reason) from None
-            finally:
-                for notice in losses.take_notices():
-                    log.warning("HTTP: %s", notice)
+            # Also without a payload to carry, so that a list is cut where it would be over MQTT.
+            readings.extend(reader.readings(topic, content.payload, len(carried) or 1, content.content_type))
+            for notice in losses.take_notices():
+                log.warning("HTTP: %s", notice)
             if losses.unread > unread:
                 warning = "the payload has no values that filters can test; check its format or its decoder"
             elif losses.latest:
