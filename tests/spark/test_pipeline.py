@@ -134,7 +134,8 @@ def test_no_value_is_lost(lake, ansi):
 
 @pytest.mark.slow
 def test_many_attributes_and_wrong_clocks_make_few_columns_and_files(lake):
-    lake.publish({f"a{one:03}": one for one in range(1020)}, *({"time": 10**8 + day * 86_400} for day in range(3000)))
+    noons = range(1200 * 86_400 + 43_200, 4200 * 86_400, 86_400)  # from 1973 to 1981
+    lake.publish({f"a{one:03}": one for one in range(1020)}, *({"time": noon} for noon in noons))
     lake.start(batch_rows=10_000, air=TableSettings(every=("1d",)))
     assert lake.run().rescued == 21  # the key is a column too
     assert len(DeltaTable(f"{lake.to}/air").file_uris()) == 1
