@@ -24,11 +24,14 @@ from cluster.coordinator.records import SliceRecord
 from cluster.coordinator.stored_state import StoredState
 from cluster.health.paths import OBJECTS, SERVICES, STORE
 from cluster.messages import Node, Witnesses
+from cluster.wire.lane import SILENT_MS
 
 QUIET_SHARE, ISOLATED_SHARE = 0.4, 0.7
 """The shares of `timing.machine_lost_ms` after which a machine is quiet, and the coordinator counts as cut off."""
 UNFENCED_SHARE = 0.6
 """The share for which a replaced connection point's fence can stay open: a half, and a margin for late ticks."""
+LANE_MARGIN_MS = 1_500
+"""How much later than SILENT_MS a connection point may act on the loss of a lane, because timers and ticks are late."""
 SUSPECT_MS = 30_000
 """How long other machines are preferred after a process on a machine has hung or failed to start."""
 
@@ -85,6 +88,8 @@ class Machines:
         self._renewed_ms: int | None = None
         self._isolated_until_ms = 0  # until when silence is excused, because the coordinator seemed to be cut off
         self._unfenced_until_ms = now_ms  # until when a replaced connection point may acknowledge publications
+        self._lane_lag_ms = config.timing.role_heartbeat_ms + SILENT_MS + LANE_MARGIN_MS - config.slice_lost_ms
+        """How long after the coordinator a connection point may notice that its heartbeats no longer arrive."""
         self.are_reported = False
         """Whether the shell reports nodes. If not, Ray places the processes."""
 
@@ -257,7 +262,15 @@ class Machines:
 
     def await_fences(self) -> None:
         """Have no subscription confirmed until the connection points that have lost their slots must know it."""
-        self._unfenced_until_ms = self._now_ms + int(UNFENCED_SHARE * self.lost_ms)
+        self._unfenced_until_ms = max(self._unfenced_until_ms, self._now_ms + int(UNFENCED_SHARE * self.lost_ms))
+
+    def await_lane_loss(self, node: str) -> None:
+        """Have no subscription confirmed until a silent connection point on this machine must have lost its lane.
+
+        Until then, its probes of the other machines keep its fence open. Those of a silent machine fail anyway.
+        """
+        if node in self.known and not self.is_silent(node):
+            self._unfenced_until_ms = max(self._unfenced_until_ms, self._now_ms + self._lane_lag_ms)
 
     def witnesses(self) -> Witnesses | None:
         """Return the message that enables the connection points' fence, or None without a store or known machines.

@@ -78,6 +78,8 @@ class Recoveries:
         shared.persist()
         killed: set[str] = set()
         for peer in dead:
+            if are_silent and peer.layer == CONNECTION_POINT:
+                shared.machines.await_lane_loss(shared.records[peer].node)
             self._kill(peer, killed)
         shared.stored.leaving = [member for member in shared.stored.leaving if member.peer not in dead]
         to_restart = [peer for peer in dead if shared.current_view.member(peer) is not None]

@@ -7,7 +7,8 @@ durable subscribers writes nothing. A connection point therefore needs a recent 
     the store       it reports that no newer process has taken over the slot
     all machines    each machine of the cluster accepts a probe, so none regards this machine as silent
 
-Either is enough, so the fence stays open while only the store or only the coordinator is away.
+Either is enough, so the fence stays open while only the store or only the coordinator is away. The machines count only
+while the lane to the coordinator is up, because the coordinator also replaces a process whose heartbeats do not arrive.
 
     open      the last confirmation is younger than half of `timing.machine_lost_ms`
     holding   output to clients is held back, and is sent if a confirmation arrives
@@ -21,18 +22,22 @@ reopen the fence. A confirmation counts from the time of its request, and only t
 
 A machine that reaches the store but not the coordinator is replaced while its fence is open. After replacing a silent
 connection point, the coordinator therefore has the others confirm no subscription until that fence must be holding.
+If the machine still answers, that includes the time in which the connection point notices the loss of its lane.
 """
 
 from cluster.config import Config
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.membership.member import SliceMember
 from cluster.messages import (
+    COORDINATOR_PEER,
     ClientClosed,
     ClientConnected,
     CloseClient,
     Event,
     Evict,
     Instruction,
+    LaneDown,
+    LaneUp,
     Log,
     Received,
     SendClient,
@@ -63,6 +68,7 @@ class Fence:
         self._held: list[Instruction] = []
         self._unfenced_until_ms = 0  # until when `PendingChanges.withheld` collects the matchers' confirmations
         self._is_closed = self._is_evicted = False
+        self._has_coordinator = True  # whether its lane is up; the machines are known only once it has been
         self.answered_ms = 0
         """When the store's latest confirmation was requested. The asking thread sets this directly."""
 
@@ -81,6 +87,8 @@ class Fence:
             return []
         if type(event) is Received and type(event.message) is Evict and not self._is_evicted:
             self._is_evicted, self._holding_since_ms = True, self._now_ms
+        if (type(event) is LaneUp or type(event) is LaneDown) and event.peer == COORDINATOR_PEER:
+            self._has_coordinator = type(event) is LaneUp
         return self._pass_on(event)
 
     def _pass_on(self, event: Event) -> list[Instruction]:
@@ -110,7 +118,8 @@ class Fence:
         return self._close() if tick.now_ms - self._holding_since_ms >= CLOSE_MS else []
 
     def _is_confirmed(self) -> bool:
-        is_recent = not self._witnesses or self._now_ms - self._confirmed_ms <= self._lost_ms // 2
+        confirmed_ms = self._confirmed_ms if self._has_coordinator else self._store_ms
+        is_recent = not self._witnesses or self._now_ms - confirmed_ms <= self._lost_ms // 2
         return is_recent and not self._is_evicted
 
     def _close(self) -> list[Instruction]:
@@ -120,7 +129,7 @@ class Fence:
         closing = {one.connection for one in self._held if isinstance(one, CloseClient)}
         connections = sorted({*closing, *self._parts.connections.sockets})
         self._held = []
-        cause = "evicted" if self._is_evicted else "cut off from the store and from another machine"
+        cause = "evicted" if self._is_evicted else "cut off from the store and from a part of the cluster"
         out: list[Instruction] = [Log(f"{cause}; clients disconnected: {len(connections)}")]
         for connection in connections:
             out.append(CloseClient(connection))
@@ -137,6 +146,8 @@ class Fence:
         self._now_ms = now_ms
         if by_store:
             self._store_ms = max(self._store_ms, asked_ms)
+        elif not self._has_coordinator:
+            return []
         elif self._now_ms - self._confirmed_ms >= self._lost_ms - CONFIRM_MS:
             return []  # the coordinator's last sign of this machine may be one probe older than the confirmation
         self._confirmed_ms = max(self._confirmed_ms, asked_ms)

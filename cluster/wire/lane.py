@@ -24,6 +24,11 @@ from collections import deque
 from cluster.errors import CodecError
 
 DATA, ACK = 0, 1
+SILENT_MS = 3000
+"""A connection to another machine is closed when its kernel has acknowledged neither data nor probes for this long.
+
+The kernel would otherwise retransmit for 15 minutes, with pauses that grow to two minutes.
+"""
 _HEADER = struct.Struct("<BQ")
 HEADER_BYTES = _HEADER.size
 _frame_start = struct.Struct("<IBQ").pack

@@ -4,7 +4,7 @@ import pytest
 
 from tests.sim.machines import cuts
 from tests.sim.machines.mutants import CUT_MUTANTS, MUTANTS, SURVIVOR_MUTANTS
-from tests.sim.machines.scenario import Survivor, play
+from tests.sim.machines.scenario import Survivor, WalledSurvivor, play
 
 KNOWN = {
     "no-slot-fence": (0, "safety"),
@@ -51,8 +51,9 @@ def test_the_mutant_is_found(name):
 
 @pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(4))
-def test_a_new_subscription_misses_nothing_that_a_replaced_machine_acknowledges(seed):
-    assert play(seed, Survivor).failure is None
+@pytest.mark.parametrize("kind", [Survivor, WalledSurvivor])
+def test_a_new_subscription_misses_nothing_that_a_replaced_machine_acknowledges(kind, seed):
+    assert play(seed, kind).failure is None
 
 
 @pytest.mark.full

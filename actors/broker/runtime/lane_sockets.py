@@ -20,14 +20,10 @@ from actors.broker.listener.acceptor import Acceptor
 from actors.broker.listener.certificate_files import load_authorities, load_certificate
 from cluster.config import LaneSettings, LaneTls
 from cluster.errors import ConfigError
+from cluster.wire.lane import SILENT_MS
 
 CONNECT_S = 5.0
 """Timeout for connecting to a peer process, including TLS. The kernel alone would wait two minutes for a dead host."""
-SILENT_MS = 3000
-"""A connection to another machine is closed when its kernel has acknowledged neither data nor probes for this long.
-
-The kernel would otherwise retransmit for 15 minutes, with pauses that grow to two minutes.
-"""
 KEEP_ALIVE_S = 1
 """The interval of TCP keep-alive probes on an idle connection to another machine.
 

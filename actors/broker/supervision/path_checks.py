@@ -12,13 +12,14 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast
 
 from actors.broker.process.tasks import Tasks
-from actors.broker.runtime.lane_sockets import SILENT_MS, LaneSockets
+from actors.broker.runtime.lane_sockets import LaneSockets
 from actors.broker.supervision.processes import node_address
 from actors.broker.supervision.spares import in_own_thread
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.health.paths import SERVICES, STORE
 from cluster.messages import PathChecked
+from cluster.wire.lane import SILENT_MS
 
 if TYPE_CHECKING:
     from cluster.coordinator.evictions import Evictions

@@ -20,7 +20,7 @@ from cluster.messages import CONNECTION_POINT, OPERATOR, OperatorRequest, Peer, 
 from tests.sim.client import require
 from tests.sim.combined import scenario
 from tests.sim.machines.clients import Device, Publisher, Reader, check_retained
-from tests.sim.machines.site import Site
+from tests.sim.machines.site import Network, Site
 from tests.support.cluster.contents import matched_rows
 
 PAUSE_S, COORDINATOR_PAUSE_S = 5, 12
@@ -233,14 +233,28 @@ class Survivor(Run):
         await self.until(lambda: site.leader.machine in others and self._is_whole(), lambda: "no standby takes over")
         unread = self._publish(Publisher(self, "unread", lambda process: process.machine is machine))
         await self.until(lambda: unread.acknowledged, lambda: "a new publisher is not served")
-        site.net.drops = {path for one in others for path in permutations((machine.name, one.name))}
-        await self.until(lambda: site.kills, lambda: "nothing is replaced")
-        site.net.drops.add((machine.name, STORE))
+        await self._cut(machine, others)
         await self.until(lambda: any(one.machine in others for one in site.ready()), lambda: "no replacement serves")
         self._receive(Reader(self, "late", unread), lambda process: process.machine in others)
         await asyncio.sleep(PAUSE_S)
-        site.net.drops = set()
+        site.net = Network()
         await self.until(self._is_whole, lambda: f"return: the cluster is not whole again: {site.running}")
+
+    async def _cut(self, machine, others):
+        site = self.site
+        site.net.drops = {path for one in others for path in permutations((machine.name, one.name))}
+        await self.until(lambda: site.kills, lambda: "nothing is replaced")
+        site.net.drops.add((machine.name, STORE))
+
+
+class WalledSurvivor(Survivor):
+    """A machine with every layer loses the store and the coordinator's port. All machines still answer its probes."""
+
+    async def _cut(self, machine, others):
+        site = self.site
+        closed = {(machine.name, site.leader.machine.name)}
+        site.net = Network(drops={(machine.name, STORE)}, closed_ports=closed, is_slow_to_end=True)
+        await self.until(lambda: site.kills, lambda: "nothing is replaced")
 
 
 def play(seed, kind=Run):

@@ -12,6 +12,8 @@ from cluster.messages import (
     ClientConnected,
     CloseClient,
     Evict,
+    LaneDown,
+    LaneUp,
     Received,
     RoundEnded,
     SendClient,
@@ -134,3 +136,27 @@ def test_nothing_reopens_it_after_an_eviction(by_store):
     assert CloseClient(1) in point.wait(1000)
     assert point.confirm(by_store=by_store) == []
     assert point.reply() == []
+
+
+def test_without_the_coordinator_only_the_store_keeps_it_open():
+    point = Point()
+    point.fence.handle(LaneDown(COORDINATOR_PEER))
+    for _ in range(6):
+        assert point.wait(250) == point.confirm(by_store=True) == []
+    assert point.reply() == REPLIES
+    out = []
+    for _ in range(10):
+        out += point.wait(250) + point.confirm(by_store=False)
+    assert CloseClient(1) in out
+    assert point.reply() == []
+
+
+def test_during_an_outage_of_the_store_it_holds_from_the_loss_of_the_coordinators_lane_until_its_return():
+    point = Point()
+    for _ in range(12):
+        point.wait(250)
+        point.confirm(by_store=False)
+    point.fence.handle(LaneDown(COORDINATOR_PEER))
+    assert point.wait(50) == point.reply() == point.confirm(by_store=False) == []
+    point.fence.handle(LaneUp(COORDINATOR_PEER))
+    assert point.confirm(by_store=False) == REPLIES

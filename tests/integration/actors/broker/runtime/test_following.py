@@ -8,11 +8,12 @@ from types import SimpleNamespace
 import pytest
 
 from actors.broker.runtime import following, start
-from actors.broker.runtime.lane_sockets import SILENT_MS, LaneSockets
+from actors.broker.runtime.lane_sockets import LaneSockets
 from actors.broker.runtime.start import Clocked, start_coordinator
 from actors.broker.storage.lease import CoordinatorAddress, run_id, write_alive_file
 from cluster.coordinator.machine import Coordinator
 from cluster.messages import COORDINATOR_PEER, STORE_UNAVAILABLE, Tick, WritesWait
+from cluster.wire.lane import SILENT_MS
 from tests.support.brokers.shells import LOOPBACK, SECRET, sockets
 from tests.support.conversation import conversation
 from tests.support.waiting import until
