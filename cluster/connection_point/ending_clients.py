@@ -16,8 +16,9 @@ from cluster.connection_point.parts import Parts
 from cluster.connection_point.state.prefix_index import PrefixIndex
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers.quantities import plural
 from cluster.messages import COORDINATOR_PEER, ChangeSessions, Explained, Send
-from cluster.messages.operators import ClientsEnded, EndClients
+from cluster.messages.operators import ClientsEnded, EndClients, logged_change
 from cluster.users.names import service_of
 from cluster.wire.frames import Bye
 
@@ -56,10 +57,23 @@ def end_clients(message: ChangeSessions, parts: Parts) -> None:
             _end(session, request, parts)
         reply |= {"busy": len(chosen) - len(ready), "last": last}
         if ended:
-            parts.out.append(Send(COORDINATOR_PEER, ClientsEnded(message.by, request, ended)))
+            # Logged here, because a message to the coordinator would be lost in its crash.
+            parts.out.append(logged_change(message.by, _describe(request, ended)))
+            if not request.is_prefix:
+                parts.out.append(Send(COORDINATOR_PEER, ClientsEnded(message.by, request)))
     answer = Send(COORDINATOR_PEER, Explained(message.question, msgspec.json.encode(reply | {"ended": ended})))
     has_deleted = request.action == "delete" and ended
     journal.when(journal.gate_batch if has_deleted else 0, lambda: parts.out.append(answer))
+
+
+def _describe(request: EndClients, ended: dict[str, int]) -> str:
+    """Describe what one batch has done. `ended` has the number of unread notifications of each client."""
+    if request.action != "delete":
+        return f"disconnected the client {request.client_id!r}"
+    sessions = plural(len(ended), "offline session" if request.offline else "session")
+    which = f"{sessions} whose id begins with" if request.is_prefix else "the session"
+    unread = f", with {plural(count, 'unread notification')}" if (count := sum(ended.values())) else ""
+    return f"deleted {which} {request.client_id!r}{unread}"
 
 
 def drop_idle_indexes(table: ClientTable, now_ms: int) -> None:

@@ -7,40 +7,29 @@ are logged, because their values can be secret.
 
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import batched
 from typing import Final
 
 from msgspec import DecodeError, Struct, json
+from msgspec.structs import replace
 
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.stored_state import Operation
 from cluster.coordinator.target import PLURALS
-from cluster.helpers.quantities import plural
-from cluster.messages import Definition, Log, OperatorRequest, Users
-from cluster.messages.operators import ClientsEnded, EndClients
+from cluster.messages import Definition, OperatorRequest, Users
+from cluster.messages.operators import ClientsEnded, EndClients, logged_change
 from cluster.users.document import GUESTS, User, UsersDocument, decode
 from cluster.users.missing import is_banned, kept_until, named
 
 CLUSTER: Final = "the cluster"
 CHANGES_PER_LINE: Final = 50
-GATHER_MS: Final = 3000
-"""How long the line with the count of a bulk deletion waits for a further batch.
-
-For that long, a repeated request for one client is not logged again either, unless the former has succeeded.
-"""
+REPEAT_MS: Final = 3000
+"""For this long, a further batch or a repeated request is not logged again, unless the former has succeeded."""
 
 
 def log_change(shared: SharedState, by: str, change: str) -> None:
     """Log a change that `ChangeLog` cannot see in the state."""
-    shared.out.append(Log(f"change by {by[:300] or 'unknown'!r}: {change}", is_routine=True, is_change=True))
-
-
-@dataclass(slots=True)
-class _BulkDeletion:
-    sessions: int = 0
-    unread: int = 0
-    last_ms: int = 0
+    shared.out.append(logged_change(by, change))
 
 
 class ChangeLog:
@@ -53,8 +42,7 @@ class ChangeLog:
         self._conditions_version, self._conditions = stored.conditions_version, dict(stored.conditions)
         self._operation = stored.operation
         self._draining = list(stored.draining)
-        self._deletions: dict[tuple[str, str, bool], _BulkDeletion] = {}  # by author, prefix and `offline`
-        self._announced_ms: dict[tuple[str, EndClients], int] = {}  # the latest request for one client, by author
+        self._announced_ms: dict[tuple[str, EndClients], int] = {}  # when each author last made each request
 
     def record(self, by: str, operations: Sequence[Operation]) -> None:
         """Log what has changed since the last call."""
@@ -79,55 +67,26 @@ class ChangeLog:
             log_change(self._shared, by, "; ".join(line))
 
     def forwarding(self, request: OperatorRequest) -> None:
-        """Log a deletion or a disconnect before it begins, because a crash would lose the line with its result."""
+        """Log a deletion or a disconnect before it begins. The connection points log its result."""
         if request.command == "end_clients":
             with contextlib.suppress(DecodeError):  # the request is refused
                 ending = json.decode(request.arguments, type=EndClients)
-                if ending.is_prefix and ending.action == "delete":
-                    self._deletion(request.by, ending)
-                elif not ending.is_prefix and ending.action != "preview":
-                    self._announce(request.by, ending)
+                if ending.action == "delete" or (ending.action == "disconnect" and not ending.is_prefix):
+                    self._announce(request.by, replace(ending, after=""))  # all batches are one request
 
     def _announce(self, by: str, request: EndClients) -> None:
+        since_ms = self._shared.now_ms - REPEAT_MS
+        self._announced_ms = {key: at_ms for key, at_ms in self._announced_ms.items() if at_ms > since_ms}
         if (by, request) not in self._announced_ms:
-            act = "deleting the session" if request.action == "delete" else "disconnecting the client"
+            if request.is_prefix:
+                act = f"deleting the {'offline sessions' if request.offline else 'sessions'} whose id begins with"
+            else:
+                act = "deleting the session" if request.action == "delete" else "disconnecting the client"
             log_change(self._shared, by, f"{act} {request.client_id!r}")
         self._announced_ms[by, request] = self._shared.now_ms
 
-    def _deletion(self, by: str, request: EndClients) -> _BulkDeletion:
-        if (key := (by, request.client_id, request.offline)) not in self._deletions:
-            sessions = "offline sessions" if request.offline else "sessions"
-            log_change(self._shared, by, f"deleting the {sessions} whose id begins with {request.client_id!r}")
-        deletion = self._deletions.setdefault(key, _BulkDeletion())
-        deletion.last_ms = self._shared.now_ms
-        return deletion
-
     def clients_ended(self, message: ClientsEnded) -> None:
-        request: EndClients = message.request
-        unread = sum(message.unread.values())
-        self._announced_ms.pop((message.by, request), None)
-        if request.is_prefix:
-            deletion = self._deletion(message.by, request)
-            deletion.sessions += len(message.unread)
-            deletion.unread += unread
-        elif request.action == "delete":
-            log_change(self._shared, message.by, f"deleted the session {request.client_id!r}{_with(unread)}")
-        else:
-            log_change(self._shared, message.by, f"disconnected the client {request.client_id!r}")
-
-    def log_deletions(self, quiet_ms: int = GATHER_MS) -> None:
-        """Log the bulk deletions that have had no batch for this long."""
-        since_ms = self._shared.now_ms - quiet_ms
-        self._announced_ms = {key: at_ms for key, at_ms in self._announced_ms.items() if at_ms > since_ms}
-        for (by, prefix, offline), one in list(self._deletions.items()):
-            if one.last_ms <= since_ms:
-                del self._deletions[by, prefix, offline]
-                sessions = plural(one.sessions, "offline session" if offline else "session")
-                log_change(self._shared, by, f"deleted {sessions} whose id begins with {prefix!r}{_with(one.unread)}")
-
-
-def _with(unread: int) -> str:
-    return f", with {plural(unread, 'unread notification')}" if unread else ""
+        self._announced_ms.pop((message.by, message.request), None)
 
 
 def _decoded(users: Users | None) -> UsersDocument:

@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from cluster.messages.base import Message
+from cluster.messages.instructions import Log
 
 
 class StatusRequest(Message, frozen=True, array_like=True, tag=28, gc=False):
@@ -99,12 +100,15 @@ class EndClients(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ClientsEnded(Message, frozen=True, array_like=True, tag=201, gc=False):
-    """Connection point to coordinator, for its log: what `end_clients` has done, even if the query has timed out."""
+    """Connection point to coordinator, for its log: a request for one client has succeeded, so the next is new."""
 
     by: str
     request: EndClients
-    unread: dict[str, int]
-    """The number of unread notifications of each affected client."""
+
+
+def logged_change(by: str, change: str) -> Log:
+    """Return the line that records a change and its author."""
+    return Log(f"change by {by[:300] or 'unknown'!r}: {change}", is_routine=True, is_change=True)
 
 
 class TraceClient(Message, frozen=True, array_like=True, tag=230, gc=False):

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import re
 
 import pytest
 from click.testing import CliRunner
@@ -101,12 +102,14 @@ async def test_a_bulk_deletion_shows_first_what_it_deletes(tmp_path, kittiwake, 
         left = (await broker.admin.clients(order="name"))["clients"]
         assert [one["client_id"] for one in left] == ["old/_sink/chat", "other"]
     await Device.close_all()
-    assert sorted((one.partition(": ")[2] for one in changes()[2:]), key=lambda one: one.startswith("deleted")) == [
+    lines = [one.partition(": ")[2] for one in changes()[2:]]
+    batches = [re.fullmatch(r"deleted (\d) sessions? whose id begins with 'old/'", one) for one in lines]
+    assert sum(int(batch[1]) for batch in batches if batch) == 21
+    assert [line for line, batch in zip(lines, batches, strict=True) if not batch] == [
         "deleting the offline sessions whose id begins with 'old/'",
+        "deleted 1 offline session whose id begins with 'old/'",
         "deleting the sessions whose id begins with 'old/'",
         "deleting the session 'old/_sink/chat'",
-        "deleted 1 offline session whose id begins with 'old/'",
-        "deleted 21 sessions whose id begins with 'old/'",
     ]
 
 

@@ -9,6 +9,8 @@ from cluster.users.directory import Hook
 from cluster.users.document import BAN, Certificates, Role, User, UsersDocument, encode
 from cluster.users.missing import KEPT_MS, follow
 from tests.support.cluster.coordinator import Control, layers
+from tests.support.cluster.crashes import restart_coordinator_of
+from tests.support.mqtt.site import PERSISTENT, Site
 
 
 def changes(instructions):
@@ -94,21 +96,39 @@ def test_a_bulk_deletion_is_logged_once_before_any_session_is_deleted():
 
 
 @pytest.mark.parametrize(
-    ("action", "begun", "done"),
-    [
-        ("delete", "deleting the session", "deleted the session"),
-        ("disconnect", "disconnecting the client", "disconnected the client"),
-    ],
+    ("action", "begun"), [("delete", "deleting the session"), ("disconnect", "disconnecting the client")]
 )
-def test_ending_one_client_is_logged_once_before_it_happens(action, begun, done):
+def test_ending_one_client_is_logged_once_before_it_happens(action, begun):
     control, asked = Control(layers()).serve(), {"action": action, "client_id": "lamp"}
     for _ in range(2):
         assert request(control, "end_clients", **asked) == [f"change by 'maria': {begun} 'lamp'"]
         assert request(control, "end_clients", **asked) == []  # repeated while the session moves
-        ended = ClientsEnded("maria", EndClients(**asked), {"lamp": 0})
-        assert changes(control.feed(Received(Peer(CONNECTION_POINT, 0), ended))) == [
-            f"change by 'maria': {done} 'lamp'"
-        ]
+        control.feed(Received(Peer(CONNECTION_POINT, 0), ClientsEnded("maria", EndClients(**asked))))
+
+
+@pytest.mark.parametrize(
+    ("asked", "line"),
+    [
+        ({"client_id": "old/", "is_prefix": True}, "deleted 2 sessions whose id begins with 'old/'"),
+        ({"client_id": "old/1"}, "deleted the session 'old/1'"),
+    ],
+)
+def test_a_crash_of_the_coordinator_does_not_lose_the_result_of_a_deletion(asked, line):
+    site, logged = Site(), []
+    for name in ("old/1", "old/2", "new"):
+        site.device(name, **PERSISTENT)
+    assembly = site.assembly
+
+    def crashing(_, out):
+        logged.extend(changes(out))
+        return [one for one in out if type(getattr(one, "message", None)) is not ClientsEnded]
+
+    assembly.instruct = crashing
+    assembly.request(OperatorRequest("end_clients", msgspec.json.encode(asked | {"action": "delete"}), "maria"))
+    site.wait(1)
+    restart_coordinator_of(assembly)
+    site.wait(5)
+    assert logged[1:] == [f"change by 'maria': {line}"]
 
 
 def test_every_name_is_logged_and_none_can_forge_a_line():
