@@ -43,7 +43,7 @@ environment.PIECES = 10
 @pytest.fixture(scope="session")
 def postgres_server():
     needs_programs("initdb")
-    with PostgresServer(fsync="off") as server:
+    with PostgresServer() as server:
         yield server
 
 

@@ -166,7 +166,7 @@ async def story(config, fewest):
 def main(folder, version, state):
     fewest = 2 if state == "store" else 1
     with contextlib.ExitStack() as stack:
-        url = stack.enter_context(PostgresServer(fsync="off")).new_database() if state == "store" else None
+        url = stack.enter_context(PostgresServer()).new_database() if state == "store" else None
         start_ray(folder, version, fewest)
         config = Config(
             name="growing",

@@ -55,7 +55,7 @@ def test_only_the_device_that_has_stopped_is_silent(outage, tmp_path):
                 assert [(one.what, one.attributes["k"]) for one in found] == [("silent", "dead"), ("silent", "last")]
 
     needs_programs("initdb")
-    with PostgresServer(fsync="off") as server:
+    with PostgresServer() as server:
         settings = {"layers": {"connection_points": 2}, "client_port": {"port": 0, "shared": False}}
         up = Up(tmp_path, store={"url": server.new_database()}, folding={"grace_ms": 3000}, **settings)
         try:

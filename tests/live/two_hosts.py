@@ -59,7 +59,7 @@ def main(work: Path, *venvs: Path) -> None:
         Host(f"host{n}", 10 + n, work, settings | {"PATH": f"{venv}/bin:{os.defpath}"}) for n, venv in enumerate(venvs)
     ]
     first, second = hosts
-    with PostgresServer(BRIDGE_ADDRESS, fsync="off") as postgres:
+    with PostgresServer(BRIDGE_ADDRESS) as postgres:
         make_image(work / "image", postgres.new_database(), first)
         for host in hosts:
             host.boot(work / "image")

@@ -55,6 +55,14 @@ class SharedStore:
             sql, parameters = "UPDATE documents SET content = %s WHERE name = %s AND content = %s", (new, name, old)
         return bool(self.postgres.run((f"{sql} RETURNING true", parameters)))
 
+    def check_durable(self) -> None:
+        """Raise StoreError if the server confirms commits that are not on its disk. No client can override that."""
+        if self.postgres.run(("SHOW fsync", ())) != [("on",)]:
+            raise StoreError(
+                f"store.url: {self.postgres.name} runs with fsync off, so a crash of its machine would lose "
+                "acknowledged publications; set fsync to on in the server's configuration, and reload it"
+            )
+
     def close(self) -> None:
         self.postgres.close()
 

@@ -87,6 +87,7 @@ async def start_or_attach(
                 progress.step("looking for a running coordinator")
                 run = await _running(store, DEAD_S)
                 if run is None or replace:
+                    store.check_durable()
                     await check_start(config)
                     await asyncio.to_thread(prepare)
                 run = run or await _start(store, config, policy, fresh, progress, say)

@@ -19,10 +19,12 @@ from actors.broker.storage.database import StoreUnavailable
 from actors.broker.storage.lease import Candidate, LeaseTable, run_id
 from actors.broker.storage.shared_store import open_store
 from actors.broker.storage.stored_users import change_users
+from actors.launch import launch as launch_cluster
 from actors.tools.commands.broker import Incidents
 from actors.tools.commands.choosing import chosen_url
 from actors.tools.lifecycle import cluster_services, detached
 from actors.tools.lifecycle.cluster_services import ClusterServices
+from bench.common.servers import PostgresServer
 from cluster.config import ClientPort, Config, MqttSettings
 from cluster.coordinator.lease import Lease
 from cluster.errors import KittiwakeError
@@ -30,6 +32,7 @@ from cluster.users.document import User, UsersDocument, decode, encode
 from tests.integration.commands.user_store_support import Machine
 from tests.support.brokers.shells import LOOPBACK, PATIENT, SECRET, Sockets, sockets
 from tests.support.conversation import conversation
+from tests.support.outside import needs_programs
 from tests.support.storage import text_with
 from tests.support.users.cluster import UserCluster
 from tests.support.waiting import until
@@ -46,6 +49,13 @@ def machines(tmp_path, store_url, monkeypatch):
     monkeypatch.setattr(cluster_services, "kill_actors", lambda: None)
     monkeypatch.setattr(cluster_services, "kill_self", lambda: None)
     return [Machine(tmp_path / name, store_url, DETACHED) for name in ("one", "other")]
+
+
+@pytest.fixture(scope="module")
+def unsynced_url():
+    needs_programs("initdb")
+    with PostgresServer(fsync="off") as server:
+        yield server.new_database()
 
 
 @contextlib.asynccontextmanager
@@ -304,15 +314,28 @@ def test_a_stop_seals_the_output_unless_a_replacement_continues_it(machines, tmp
 
 @pytest.mark.full
 @conversation
-async def test_up_and_the_status_warn_of_a_store_without_fsync_on_one_machine_too(machines, tmp_path):
-    config = replace(machines[0].config, ray=Config().ray)
+async def test_a_cluster_does_not_start_on_a_store_without_fsync(machines, unsynced_url, monkeypatch):
+    monkeypatch.setattr(detached, "check_start", mock.AsyncMock(side_effect=AssertionError("it starts")))
+    monkeypatch.setattr("actors.launch.check_start", detached.check_start)
+    config = replace(machines[0].config, store=replace(machines[0].config.store, url=unsynced_url))
+    with pytest.raises(KittiwakeError, match=r"fsync off.*set fsync to on"):
+        await detached.start_or_attach(config, fresh=False, say=print)
+    with pytest.raises(KittiwakeError, match=r"fsync off.*set fsync to on"):
+        async with launch_cluster(replace(config, ray=Config().ray)):
+            pass
+
+
+@pytest.mark.full
+@conversation
+async def test_the_status_reports_a_store_whose_fsync_has_been_turned_off(machines, unsynced_url):
+    config = replace(machines[0].config, ray=Config().ray, store=replace(machines[0].config.store, url=unsynced_url))
     with open_store(config):
         pass  # creates the schema
     async with sockets() as cluster:
         environment = cluster.coordinator.environment
         services = ClusterServices(config, SECRET, None, cluster._address, environment, lambda: asyncio.sleep(0))
         try:
-            await until(lambda: "store" in environment)  # the tests' server has fsync off
+            await until(lambda: "store" in environment)
         finally:
             await services.close()
         status, incidents = cluster.coordinator.status(), Incidents()
