@@ -10,6 +10,7 @@ import msgspec
 
 from cluster.conditions.alarms import STARTS, alarm_effect
 from cluster.errors import FilterError
+from cluster.language import decode_normal
 from cluster.language.context import NEVER_TRUE
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import read_filter
@@ -17,9 +18,11 @@ from cluster.language.holds import normal_matches
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NormalForm
 from cluster.language.tree import And, Or, Tree
+from cluster.messages import GroupMember
 from cluster.wire.results import (
     NAME_ATTRIBUTE,
     PUBLISHER_PREFIX,
+    SCOPE_ATTRIBUTE,
     SEVERITY_ATTRIBUTE,
     SEVERITY_NOTE,
     SHARED_PREFIX,
@@ -27,6 +30,7 @@ from cluster.wire.results import (
 )
 
 _SEVERITY_BYTES, _NOTE_BYTES = SEVERITY_ATTRIBUTE.encode(), SEVERITY_NOTE.encode()
+_granted_form = lru_cache(maxsize=1024)(decode_normal)
 
 
 @lru_cache(maxsize=1024)
@@ -66,3 +70,12 @@ def asks_for(filter: Tree, result: dict[str, Any]) -> bool:
     if isinstance(filter, And | Or):
         return any(asks_for(operand, result) for operand in filter.operands)
     return not evaluate(filter, {name: value for name, value in result.items() if name != NAME_ATTRIBUTE})
+
+
+def accepts_result(member: GroupMember, result: dict[str, Any]) -> bool:
+    """Return whether a shared group's member is permitted to receive a condition's result, and subscribes to it."""
+    if member.result_grant is not None:
+        scope, granted = member.result_grant
+        if result.get(SCOPE_ATTRIBUTE) != scope and not normal_matches(_granted_form(granted), result):
+            return False
+    return bool(member.result_filter) and asks_for(accepted_tree(member.result_filter), result)

@@ -20,6 +20,7 @@ Each entry imports only those below it. `tests/test_layering.py` checks that, an
     durable_lifecycle/  creates, restores and ends durable sessions
     delivery/           notifications, from the exit points through the queues to the clients
     migration/          moves clients and their state to other connection points, to spread the load or to leave
+    hand_back/          passes the messages of a member that leaves a shared subscription to the other members
     mqtt/               what MQTT adds to a session, such as its will and packet identifiers
     past/               subscriptions with `since`, which read the matched output before they go live
     rules/              runs the rules of subscriptions and conditions
@@ -34,7 +35,7 @@ Each entry imports only those below it. `tests/test_layering.py` checks that, an
     retained/           stores and searches retained messages
     queue/              the in-memory queue of one client's notifications
     stored_policy       a subscription's policy: how its queue overflows, and its group or share of the keys
-    notes               stored records about unacknowledged publications
+    notes               stored records about publications that are still to be passed on
     journal             batches disk writes, and defers actions until they are durable
 
 Parts do not register themselves. A new part is constructed in `parts.py`, or in `machine.py` if it needs a dispatcher.

@@ -170,6 +170,9 @@ class ClientRequests:
                 self._out.write(session, reply)
             case frames.EmitState():
                 connection.allowance -= parts.rule_runner.emit_state(session, frame)
+            case frames.BeginSession(begins_anew=True) if connection.is_mqtt:
+                parts.leavers.started_clean(session)
+                parts.mqtt_sessions.handle(connection, session, frame)
             case frames.BeginSession() | frames.PublishAgain():
                 parts.mqtt_sessions.handle(connection, session, frame)
             case frames.EndTurn(request, cost_us):

@@ -1,12 +1,14 @@
-"""Notes about unacknowledged publications, which are stored until the acknowledgement.
+"""Notes about publications that the connection point still has to pass on, which are stored until it has.
 
 A note is stored as a retained message that has expired, under the negated sequence number. It thus needs no table
-of its own in each store, and earlier releases open the file and delete the note.
+of its own in each store.
 """
 
 import msgspec
 
 from cluster.connection_point.journal import Recovered, RemoveRetained, SaveRetained
+from cluster.messages.hand_back import GroupMessage
+from cluster.messages.sessions import Deletion
 from cluster.wire.mqtt_state import WILL_BIT, DetachedPublication, GuestLogin, login_time_of
 
 type PublicationId = tuple[str, int, int]
@@ -39,10 +41,39 @@ class OlderValues(msgspec.Struct, array_like=True, tag=2):
     sequences: list[int]
 
 
-_decode = msgspec.msgpack.Decoder(WillNote | OlderValues).decode
+class Original(msgspec.Struct, frozen=True, array_like=True):
+    """Identifies a member of a shared group at whichever connection point it is."""
+
+    name: int  # `GroupMember.name`
+    number: int  # of the subscription
+    instance: int | None
+    """That of a clean session's connection; None for a persistent session."""
 
 
-def save_note(about: PublicationId, note: WillNote | OlderValues) -> SaveRetained:
+class Leaver(msgspec.Struct, frozen=True, array_like=True):
+    """A member that has left a shared group."""
+
+    group: int
+    client_id: str
+    cause: Deletion | None
+    """Under which cause to count the messages that no other member can take; None if their deletion is no loss."""
+    copy_of: Original | None = None
+    """Set if only the copy of a moving member has ended."""
+
+
+class ParcelNote(msgspec.Struct, array_like=True, tag=3):
+    """Some of the messages that a member has left behind (`hand_back/`)."""
+
+    leaver: Leaver
+    messages: list[GroupMessage]
+
+
+type _Note = WillNote | OlderValues | ParcelNote
+
+_decode = msgspec.msgpack.Decoder(_Note).decode
+
+
+def save_note(about: PublicationId, note: _Note) -> SaveRetained:
     return SaveRetained(*remove_note(about), time_us=0, until_us=0, settled=False, payload=msgspec.msgpack.encode(note))
 
 
@@ -54,6 +85,6 @@ def is_note(row: SaveRetained) -> bool:
     return row.sequence < 0
 
 
-def stored_notes[Note: (WillNote, OlderValues)](recovered: Recovered, kind: type[Note]) -> dict[PublicationId, Note]:
+def stored_notes[Note: _Note](recovered: Recovered, kind: type[Note]) -> dict[PublicationId, Note]:
     notes = ((row, _decode(row.payload)) for row in filter(is_note, recovered.retained))
-    return {(row.publisher, row.instance, -row.sequence): note for row, note in notes if type(note) is kind}
+    return {(row.publisher, row.instance, -row.sequence): note for row, note in notes if isinstance(note, kind)}

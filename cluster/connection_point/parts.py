@@ -25,6 +25,9 @@ from cluster.connection_point.durable_lifecycle.expected_readers import Expected
 from cluster.connection_point.durable_lifecycle.groups import GroupRelay
 from cluster.connection_point.durable_lifecycle.retiring import SinkBarriers
 from cluster.connection_point.filters.filter_quota import FilterQuotas
+from cluster.connection_point.hand_back.holder import Holder
+from cluster.connection_point.hand_back.leavers import Leavers
+from cluster.connection_point.hand_back.takers import Takers
 from cluster.connection_point.interest.tracker import InterestTracker
 from cluster.connection_point.journal import RemovePublisher
 from cluster.connection_point.login.authentication import Authentication
@@ -288,9 +291,13 @@ class Parts:
         )
         run_tokens = self.run_tokens = RunTokens(table, out, journal)
         self.deletions = Deletions(counters, connections.loss_log)
+        self.holder = Holder(config, clock, membership, channel, journal, self.deletions)
+        leavers = self.leavers = Leavers(clock, table, changes, self.holder, view_barrier.after)
+        self.takers = Takers(table, channel, journal)
         reader_wait_ms = connections.stall_ms if config.durable.await_readers else lambda _: 0
         durable_sessions = self.durable_sessions = DurableSessions(
             tokens=run_tokens,
+            leavers=leavers,
             readers=ExpectedReaders(clock, table, resident_sessions, reader_wait_ms),
             deletions=self.deletions,
             clock=clock,
@@ -325,10 +332,10 @@ class Parts:
             rule_runner=rule_runner,
         )
         release = self.release = ConnectionRelease(
-            clock, membership, table, counters, connections, publication_intake, wills, clocks
+            clock, membership, table, counters, connections, publication_intake, wills, clocks, leavers
         )
         # A will whose deletion is not on disk would be published when the slot is used again.
-        departure.has_duties = lambda: wills.is_busy or not journal.is_written
+        departure.has_duties = lambda: wills.is_busy or not journal.is_written or leavers.delays_departure()
         departure.before_leaving = connections.loss_log.flush
         self.memory_receiver = MemoryReceiver(membership, table, channel, connections, resumption, changes, retained)
         self.client_moves = ClientMoves(
@@ -458,6 +465,7 @@ class Parts:
         )
         self.subscription_intake = SubscriptionIntake(
             checks=self.subscription_checks,
+            leavers=leavers,
             table=table,
             out=out,
             client_names=client_names,

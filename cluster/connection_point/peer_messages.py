@@ -83,6 +83,7 @@ from cluster.messages import (
 )
 from cluster.messages.conditions import DividePart
 from cluster.messages.groups import EndPartition, MovePartitions, ToMember
+from cluster.messages.hand_back import AskMembers, MembersListed, MessagesTaken, OfferMessages
 from cluster.messages.handover import (
     DurableCut,
     DurableOffer,
@@ -386,6 +387,14 @@ class PeerMessages:
             case ExpectClients(slot, addresses):
                 if self._membership.is_beside(slot):
                     self._out.append(DivertClients(slot, addresses))
+            case AskMembers():
+                parts.takers.list_members(sender, content)
+            case MembersListed():
+                parts.holder.listed(sender, content)
+            case OfferMessages():
+                parts.takers.take(sender, content)
+            case MessagesTaken():
+                parts.holder.taken(content)
             case ShareMarks():
                 parts.memory_receiver.shared(sender, content)
             case AboutHandover():

@@ -88,6 +88,7 @@ class ViewChanges:
         self._parts.births.view_changed()
         self._parts.notice_board.view_changed()
         self._parts.will_watch.view_changed()
+        self._parts.holder.view_changed()
         self._parts.retained.view(self._membership.known_slots)
         self._parts.client_departure.schedule_check()
 
@@ -109,6 +110,7 @@ class ViewChanges:
         parts.changes.abandon_replay()
         parts.matcher_barrier.former = None
         parts.view_barrier.recover()
+        parts.leavers.recover()
         parts.handovers.recover()
         parts.publication_intake.outcomes.abandon_orphans()
         parts.run_tokens.reset()

@@ -18,26 +18,23 @@ equally preferred members, the one with the highest hash of the draw and its own
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any
 from zlib import crc32
 
 import msgspec
 import numpy as np
 
-from cluster.conditions.asking import accepted_tree, asks_for
+from cluster.conditions.asking import accepts_result
 from cluster.exit_point.matched import Found
-from cluster.language import decode_normal
-from cluster.language.holds import normal_matches
 from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Result, Run
 from cluster.rules.keys import Key, Per
 from cluster.rules.parser import parse_key
 from cluster.wire.columns import U64, UINT32, Column, pack, unpack
-from cluster.wire.draws import draws_of, mixed, seed_of
-from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
+from cluster.wire.draws import draw_of_key, draws_of, mixed, seed_of
+from cluster.wire.results import PUBLISHER_PREFIX
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
-_granted_form = lru_cache(maxsize=1024)(decode_normal)
 
 
 def members_of(answers: Iterable[Result]) -> dict[int, GroupMember]:
@@ -88,10 +85,10 @@ def _choose(
     for matching in groups.values():
         _, _, first_member = matching[0]
         key = keys.get(first_member.per)
-        group_draw = draw if key is None else mixed(crc32(key))
+        group_draw = draw if key is None else draw_of_key(key)
         *_, chosen = max(
             (
-                result is None or _accepts_result(member, result),
+                result is None or accepts_result(member, result),
                 member.is_connected,
                 mixed(group_draw ^ member.name),
                 member.name,
@@ -150,7 +147,7 @@ def _winners(
     is_result = np.array([one.publisher.startswith(PUBLISHER_PREFIX) for one in runs])[run]
     if hits := np.flatnonzero(is_result).tolist():
         for hit, payload in zip(hits, payloads(place[is_result]), strict=True):
-            if not _accepts_result(listed[row[hit]], _attributes(payload)):
+            if not accepts_result(listed[row[hit]], _attributes(payload)):
                 rank[hit] -= 2
     draw = _draws(runs, run_of, sequence_of, place)
     if any(one.per for one in listed):
@@ -206,12 +203,3 @@ def _greatest(values: Column, contest: Column) -> Column:
     greatest = np.zeros(len(values), values.dtype)
     np.maximum.at(greatest, contest, values)
     return greatest[contest]
-
-
-def _accepts_result(member: GroupMember, result: dict[str, Any]) -> bool:
-    """Return whether a member is permitted to receive a condition's result, and subscribes to it."""
-    if member.result_grant is not None:
-        scope, granted = member.result_grant
-        if result.get(SCOPE_ATTRIBUTE) != scope and not normal_matches(_granted_form(granted), result):
-            return False
-    return bool(member.result_filter) and asks_for(accepted_tree(member.result_filter), result)

@@ -4,11 +4,12 @@
     ids             layer names, and the numbering of clients and subscriptions
     publications    the data path and its acknowledgements
     subscriptions   subscription changes and their confirmations
-    relay           the envelope for the next four, which travel between connection points
+    relay           the envelope for the next five, which travel between connection points
     retained        queries for retained messages
     forwarded       frames of a client whose durable session is at another connection point
     broker_metrics  per-connection-point statistics for MQTT's $SYS topics
     handover        moves of sessions between connection points
+    hand_back       the messages that a member of a shared subscription leaves behind
     matched         the records that exit points write to the matched output
     past            cuts and reads of the matched output, for subscriptions with `since`
     interest        announced sources, and whether subscriptions want them

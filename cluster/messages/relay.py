@@ -5,6 +5,7 @@ import msgspec
 from cluster.messages.base import Message
 from cluster.messages.broker_metrics import AboutMetrics
 from cluster.messages.forwarded import AboutClient
+from cluster.messages.hand_back import AboutHandBack
 from cluster.messages.handover import AboutSession, ExpectClients
 from cluster.messages.interest import AboutInterest
 from cluster.messages.retained import AboutRetained
@@ -54,6 +55,7 @@ Relayed = (
     | AboutMetrics
     | AboutInterest
     | AboutRules
+    | AboutHandBack
     | BirthsDeclared
     | ExpectClients
     | LoginNotices

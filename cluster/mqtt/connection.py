@@ -20,7 +20,7 @@ methods, `encode_*` and `puback` are fast paths that return it at once. `login.i
 """
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from struct import Struct
 from typing import Final, cast
@@ -32,7 +32,7 @@ from cluster.helpers.empty import NO_DEQUE
 from cluster.mqtt import link as link_limits
 from cluster.mqtt.delivering import Delivering
 from cluster.mqtt.encoding import encode_refusal
-from cluster.mqtt.exchanges import Exchanges, WindowUse
+from cluster.mqtt.exchanges import Exchanges, SharedMessage, WindowUse
 from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.login import MqttLogin
 from cluster.mqtt.packets import (
@@ -184,6 +184,10 @@ class MqttConnection:
 
     def window_use(self) -> WindowUse:
         return self._exchanges.window_use()
+
+    def take_shared(self, numbers: Container[int]) -> tuple[list[SharedMessage], list[SharedMessage]]:
+        """Call `Exchanges.take_shared`."""
+        return self._exchanges.take_shared(numbers)
 
     @property
     def has_only_connect(self) -> bool:
@@ -344,6 +348,8 @@ class MqttConnection:
             self._publishing.release(packet.packet_id)
         elif isinstance(packet, UnsubscribePacket):
             self._subscribing.unsubscribe(packet)
+            if self.login.is_persistent:
+                self._delivering.withdraw_unsubscribed()
         elif isinstance(packet, PingreqPacket):
             self.link.write(PingrespPacket())
         elif isinstance(packet, DisconnectPacket):
@@ -398,6 +404,8 @@ class MqttConnection:
     def handle_frame(self, frame: ServerFrame) -> None:
         """Handle a frame from the connection point."""
         if self.link.is_over:
+            if type(frame) is Notify:
+                self._delivering.withhold(frame)
             return
         if type(frame) is Relocate:
             self._exchanges.unsent_from = frame.unsent_from

@@ -10,15 +10,17 @@ keeps its packets, so that the client recognises the retransmission.
 """
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any
 
 import msgspec
 
 from cluster.errors import CodecError
 from cluster.language.evaluate import evaluate
-from cluster.mqtt.exchanges import Exchanges
+from cluster.messages.hand_back import GroupMessage
+from cluster.mqtt.exchanges import Exchanges, SharedMessage
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import NO_PROPERTIES, Properties, PublishPacket
 from cluster.mqtt.payloads import message_of, tests_metrics
@@ -27,6 +29,7 @@ from cluster.mqtt.rule_results import result_content, result_topic, skip_notice
 from cluster.mqtt.subscribing import MqttSubscription, Subscribing
 from cluster.mqtt.topics import BROKER_TOPICS, is_reserved, is_topic, topic_matches, topic_of_client
 from cluster.wire.codec import decode
+from cluster.wire.columns import UINT32, UINT64, cut, unpack
 from cluster.wire.content import Content, take_content
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid, Skipped
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX, take_facts
@@ -75,6 +78,7 @@ class Delivering:
         lengths = struct.unpack(f"<{len(frame.lengths) // 4}I", frame.lengths)
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
         all_flags = frame.redelivered or bytes(len(lengths))
+        shared = self._shared_messages(frame, numbers)
         all_facts: Sequence[Facts | None] = frame.facts or (None,) * len(lengths)
         for index, (length, match_count, run, position, flags, facts) in enumerate(
             zip(lengths, matches, runs, positions, all_flags, all_facts, strict=True)
@@ -85,18 +89,53 @@ class Delivering:
             elif packet and not packet[0] & 2:  # the bit for QoS 1
                 self._exchanges.send_plain((position,), packet)
             elif packet and self._exchanges.has_capacity:
-                self._exchanges.send_plain_qos_1(position, packet, plain.tails[index], plain.copies[index])
+                only = shared[index][0] if index in shared else None
+                self._exchanges.send_plain_qos_1(position, packet, plain.tails[index], plain.copies[index], only)
             else:
                 attributes = _attributes_of(frame.payload[payload_at : payload_at + length])
                 if SHARED_ATTRIBUTE in attributes:
                     facts = facts or _shared_facts(frame, index, run, attributes)
                 publisher, _, time_us = frame.runs[run]
                 matched = numbers[numbers_at : numbers_at + match_count]
-                self._exchanges.send(
-                    position, self._build_packets(publisher, time_us, attributes, matched, flags, facts, position)
-                )
+                packets = self._build_packets(publisher, time_us, attributes, matched, flags, facts, position)
+                self._exchanges.send(position, packets, self._shared_by_packet(shared.get(index, ()), packets))
             payload_at += length
             numbers_at += match_count
+
+    def withhold(self, frame: Notify) -> None:
+        """Keep the messages of shared subscriptions in a frame that comes after the end of the connection."""
+        for messages in self._shared_messages(frame, unpack(UINT32, frame.numbers)).values():
+            for one in messages:
+                self._exchanges.withhold(one)
+
+    def withdraw_unsubscribed(self) -> None:
+        """Send no more of a persistent session's messages for the groups that it has left. Its queue passes them on."""
+        self._exchanges.withdraw_queued(lambda number: self._receiver(number, 0) is None)
+
+    def _shared_messages(self, frame: Notify, numbers: Sequence[int]) -> dict[int, list[SharedMessage]]:
+        """Return the matches of shared subscriptions in a frame, by the index of their notification."""
+        by_number = self._subscribing.by_number
+        shared = [number for number in set(numbers) if number in by_number and by_number[number].parsed.group]
+        if not shared:
+            return {}
+        found: dict[int, list[SharedMessage]] = {}
+        hits = iter(numbers)
+        for index, (message, count) in enumerate(zip(_messages_in(frame), unpack(UINT32, frame.matches), strict=True)):
+            if matched := [(number, message) for number in islice(hits, count) if number in shared]:
+                found[index] = matched
+        return found
+
+    def _shared_by_packet(
+        self, messages: Sequence[SharedMessage], packets: dict[str, PublishPacket]
+    ) -> dict[str, SharedMessage]:
+        """Find the packets of a notification's shared matches, and withhold those whose subscription is closing."""
+        found = {}
+        for one in messages:
+            if (subscription := self._receiver(one[0], 0)) is None:
+                self._exchanges.withhold(one)
+            else:  # the name of a single reading's packet continues after a NUL
+                found |= {name: one for name in packets if name.partition("\0")[0] == subscription.parsed.text}
+        return found
 
     def notify_retained(self, frame: NotifyValid) -> None:
         """Deliver the retained messages for a new subscription."""
@@ -273,6 +312,16 @@ class Delivering:
             user_property=content.user_property,
             subscription_identifier=identifiers,
         )
+
+
+def published_qos(publication: bytes) -> int:
+    return _message(_attributes_of(publication), "")[1].qos
+
+
+def _messages_in(frame: Notify) -> Iterator[GroupMessage]:
+    runs = map(frame.runs.__getitem__, unpack(UINT32, frame.run))
+    payloads = cut(frame.payload, unpack(UINT32, frame.lengths))
+    return map(GroupMessage, runs, unpack(UINT64, frame.sequence), payloads, strict=True)
 
 
 def _shared_facts(frame: Notify | NotifyValid, index: int, run: int, attributes: dict[str, Any]) -> Facts | None:

@@ -20,13 +20,16 @@ A persistent session stores the state of each exchange. After a reconnect the co
 notifications, and each exchange resumes under its packet identifier [4.4.0-1]. For QoS 2, PUBLISH and PUBREL are sent
 only once that step is on disk. Otherwise a crash could deliver the message again as a new one.
 
+A clean session has no other record of its sent messages, so it keeps those of its shared subscriptions here, for the
+case that it leaves their groups (`connection_point/hand_back/`).
+
 A *copy* is one of several PUBLISH packets for the same notification, identified by the CRC-32 of its name. A *plain*
 packet comes from the fast encoder (`plain_delivery.py`). `helpers/empty.py` explains the idiom `x = x or {}`.
 """
 
 import struct
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import NamedTuple
 from zlib import crc32
 
@@ -35,6 +38,7 @@ import numpy as np
 
 from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST, NO_SET
+from cluster.messages.hand_back import GroupMessage
 from cluster.mqtt.encoding import encode, encode_publish
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import PacketType, PublishPacket, PubrelPacket
@@ -57,6 +61,10 @@ _QOS_2_ANSWERS = PacketType.PUBREC, PacketType.PUBCOMP
 _FIRST_ANSWER = {1: PacketType.PUBACK, 2: PacketType.PUBREC}
 
 
+type SharedMessage = tuple[int, GroupMessage]
+"""The number of a shared subscription, and a message that it has matched."""
+
+
 class _OpenNotification(msgspec.Struct, gc=False):
     """A notification whose delivery to the MQTT client is not yet complete."""
 
@@ -69,6 +77,16 @@ class _OpenNotification(msgspec.Struct, gc=False):
     """
     packet_ids: tuple[int, ...] = ()
     """The packet identifiers of its completed deliveries, which stay reserved until the whole notification is done."""
+    shared: dict[int, SharedMessage] | None = None
+    """The copies that could still pass to another member of their group. A split message can have several."""
+
+    def shared_as(self, copy: int) -> SharedMessage | None:
+        return None if self.shared is None else self.shared.get(copy)
+
+    def bind(self, copy: int) -> None:
+        """Keep a copy's message with this client for good."""
+        if self.shared and (bound := self.shared.get(copy)) is not None:
+            self.shared = {other: one for other, one in self.shared.items() if one is not bound}
 
 
 class WindowUse(NamedTuple):
@@ -84,8 +102,8 @@ class Exchanges:
 
     __slots__ = (
         "_awaiting_disk", "_consumed", "_delivered", "_ids_to_free", "_in_flight", "_last_id", "_link", "_queued",
-        "_range", "_resumed_ids", "_sent", "_unstored", "_window_log_ms", "aliases", "continued", "in_flight_max",
-        "is_persistent", "is_socket_full", "unsent_from",
+        "_range", "_resumed_ids", "_sent", "_unstored", "_window_log_ms", "_withheld", "aliases", "continued",
+        "in_flight_max", "is_persistent", "is_socket_full", "unsent_from",
     )  # fmt: skip
 
     def __init__(self, link: MqttLink) -> None:
@@ -108,6 +126,8 @@ class Exchanges:
 
         Each entry is (packet, id of this copy of the notification, notification, time of queueing in µs).
         """
+        self._withheld: list[SharedMessage] = NO_LIST
+        """A clean session's messages that came after its UNSUBSCRIBE or DISCONNECT, until `take_shared`."""
         self._delivered: list[int] = NO_LIST
         """The session positions of fully delivered notifications, not yet reported to the connection point."""
         self._ids_to_free: list[int] = NO_LIST  # the packet identifiers to free when `_delivered` is reported
@@ -191,13 +211,18 @@ class Exchanges:
 
     # Sending ------------------------------------------------------------------------------------------------------
 
-    def send(self, position: int, packets: Mapping[str, PublishPacket]) -> None:
+    def send(
+        self, position: int, packets: Mapping[str, PublishPacket], shared: Mapping[str, SharedMessage] = NO_DICT
+    ) -> None:
         """Send the PUBLISH packets of one notification. There may be none.
 
-        Each packet's key in `packets` identifies it if the notification is redelivered.
+        Each packet's key in `packets` identifies it if the notification is redelivered. `shared` has the same keys,
+        for the packets of shared subscriptions.
         """
         self._list_range()
         notification = _OpenNotification(position)
+        if shared:
+            notification.shared = {crc32(name.encode()): one for name, one in shared.items()}
         earlier = self._resumed_ids.pop(position, {})
         for name, packet in packets.items():
             if not packet.qos and not earlier:
@@ -243,11 +268,13 @@ class Exchanges:
         """Whether a new QoS 1 message can be written at once, within the client's Receive Maximum."""
         return not self._queued and self._open < self.in_flight_max and len(self._sent) + self._open < IDENTIFIERS
 
-    def send_plain_qos_1(self, position: int, head: bytes, tail: bytes, copy: int) -> None:
+    def send_plain_qos_1(
+        self, position: int, head: bytes, tail: bytes, copy: int, shared: SharedMessage | None = None
+    ) -> None:
         """Send a notification's only packet, which lacks only its identifier. `has_capacity` must be true."""
         self._list_range()
         packet_id = self._new_identifier(position)
-        self._add_in_flight(packet_id, _OpenNotification(position))
+        self._add_in_flight(packet_id, _OpenNotification(position, 1, (), shared and {copy: shared}))
         self._record(packet_id, SentMessage(position, copy, _PUBACK))
         self._write_in_order(head + packet_id.to_bytes(2) + tail)
 
@@ -329,6 +356,8 @@ class Exchanges:
                     continue
                 left = msgspec.structs.replace(packet.properties, message_expiry_interval=max(expires_s - waited_s, 0))
                 packet = msgspec.structs.replace(packet, properties=left)
+            if packet.qos == 2:
+                notification.bind(copy)  # [4.8.2-5]
             packet_id = packet.packet_id or self._new_identifier(notification.position)
             self._add_in_flight(packet_id, notification)
             self._record(packet_id, SentMessage(notification.position, copy, _FIRST_ANSWER[packet.qos]))
@@ -369,6 +398,43 @@ class Exchanges:
         """Write a packet, after any packets that wait for a disk write."""
         output = next(reversed(self._awaiting_disk.values())) if self._awaiting_disk else self._link.to_client
         output.append(data)
+
+    # Leaving a shared group -------------------------------------------------------------------------------------------
+
+    def withhold(self, message: SharedMessage) -> None:
+        """Keep a message that is not sent because the client is leaving its group."""
+        if not self.is_persistent:  # whose queue still has the message when the connection point learns of that
+            self._withheld = self._withheld or []
+            self._withheld.append(message)
+
+    def withdraw_queued(self, is_leaving: Callable[[int], bool]) -> list[SharedMessage]:
+        """Remove and return the unsent messages of the shared subscriptions for whose numbers `is_leaving` is true."""
+        withdrawn, queued, self._queued = [], self._queued, deque()
+        for entry in queued:
+            packet, copy, notification, _ = entry
+            one = notification.shared_as(copy)
+            if one is None or packet.packet_id or not is_leaving(one[0]):  # only a retransmission has an identifier
+                self._queued.append(entry)
+            else:
+                withdrawn.append(one)
+                self._count_down(notification)
+        self._queued = self._queued or NO_DEQUE
+        return withdrawn
+
+    def take_shared(self, numbers: Container[int]) -> tuple[list[SharedMessage], list[SharedMessage]]:
+        """Give up a clean session's messages for these shared subscriptions. Return the sent and the unsent ones.
+
+        The exchanges of the sent ones go on, because the client may still acknowledge them.
+        """
+        sent = []
+        for packet_id, notification in self._in_flight.items():
+            copy = self._sent[packet_id].copy
+            if (one := notification.shared_as(copy)) is not None and one[0] in numbers:
+                sent.append(one)
+                notification.bind(copy)
+        unsent = self.withdraw_queued(numbers.__contains__) + [one for one in self._withheld if one[0] in numbers]
+        self._withheld = [one for one in self._withheld if one[0] not in numbers] or NO_LIST
+        return sent, list(dict.fromkeys(unsent))
 
     # Acknowledgements from the client -----------------------------------------------------------------------------
 

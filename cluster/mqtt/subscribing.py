@@ -470,8 +470,14 @@ def _for_bridge(options: TopicRequest, parsed: TopicSubscription) -> TopicReques
 
 def carried_text(filter: str) -> str:
     """Return the MQTT subscription text embedded in a persistent session's filter, or "" if there is none."""
+    options = carried_options(filter)
+    return "" if options is None else options.topic_filter
+
+
+def carried_options(filter: str) -> TopicRequest | None:
+    """Return the MQTT subscription embedded in a persistent session's filter, or None."""
     carried = _carried_in(filter)
-    return "" if carried is None else carried.options.topic_filter
+    return None if carried is None else carried.options
 
 
 def without_carried(filter: str, limits: FilterLimits) -> str:

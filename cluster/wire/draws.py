@@ -1,6 +1,7 @@
 """Hashes a publication's identity to its *draw*, which selects the same receiver when it is retransmitted."""
 
 from hashlib import blake2b
+from zlib import crc32
 
 from cluster.messages import Run
 from cluster.wire.columns import Column
@@ -12,6 +13,11 @@ def draws_of(run: Run) -> list[int]:
     """Return the draw of each publication. All readings of a split message have the same."""
     first = seed_of(run) + run.first_sequence
     return [mixed(first + (0 if run.split else offset) & _MASK) for offset in range(run.count)]
+
+
+def draw_of_key(key: bytes) -> int:
+    """Return the draw of all publications with this key, in a group with `per`."""
+    return mixed(crc32(key))
 
 
 def seed_of(run: Run) -> int:

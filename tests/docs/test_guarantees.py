@@ -37,7 +37,7 @@ SHOWN_BY = {
     "A queue is deleted or expires": [
         ("unit/client/test_interrupted", "an_orderly_close_unsubscribes_and_warns_of_unread_notifications"),
         (DURABLE, "a_session_expires_with_its_subscriptions"),
-        (CASES, "the_messages_of_a_member_whose_session_ends_go_to_no_other"),
+        ("unit/mqtt/test_leaving_members", "without_another_member_the_messages_are_deleted_and_counted"),
         ("unit/mqtt/test_real_devices", "a_message_expires_while_it_waits_for_the_receive_maximum"),
         ("unit/conditions/test_permissions", "what_waits_on_disk_is_withheld_when_the_permission_is_gone"),
     ],

@@ -42,7 +42,7 @@ from autoscaler.inputs import recording
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.migration.divisions import DivisionCut
-from cluster.connection_point.notes import OlderValues, WillNote
+from cluster.connection_point.notes import OlderValues, ParcelNote, WillNote
 from cluster.connection_point.state import replay
 from cluster.connection_point.state.rule_subscription import RuleStatus
 from cluster.coordinator.stored_state import Operation, StoredState
@@ -186,7 +186,7 @@ def formats():
         Format("coordinator", store.FORMAT, coordinator),
         *others,
         Format("outbox", outbox_file.FORMAT, outbox),
-        Format("notes", 3, describe_types(will=WillNote, older=OlderValues)),
+        Format("notes", 4, describe_types(will=WillNote, older=OlderValues, parcel=ParcelNote)),
         Format("push", 2, describe_types(phone=Phone, alarm=PushedAlarm)),
         Format("session-log", 1, describe_log()),
         Format("drop-totals", 1, [drop_totals.strip()]),

@@ -23,7 +23,7 @@ from actors.broker.storage.secret_files import read_secret_file
 from cluster.config import Config
 from cluster.errors import ConfigError, newer_format
 
-FORMAT = 14
+FORMAT = 15
 """The version of the schema. Raise it with any change to a table or to the encoding of its values."""
 
 SEND_TIMEOUT_MS = 2000

@@ -25,7 +25,7 @@ from cluster.coordinator.operations import HISTORY
 from cluster.coordinator.stored_state import Operation, StoredState, decode_operation, decode_state
 from cluster.helpers.files import exists, replace_file
 
-FORMAT = 17
+FORMAT = 18
 """The version of this database's format (SQLite's user_version). Files of all earlier versions can still be read.
 
 This file is opened before any other. Raise its number together with that of any other stored format, so that an older

@@ -37,7 +37,7 @@ RELEASES: Final = dict(
     enumerate(
         ("0.4", "0.5 or 0.6", "0.7", "0.8", "0.9 or 0.10", "0.11", "0.12 or 0.13", "0.14", "0.15", "0.16", "0.17"), 4
     )
-) | {15: "0.18 or 0.19", 16: "0.20 to 0.25"}
+) | {15: "0.18 or 0.19", 16: "0.20 to 0.25", 17: "0.26"}
 """The releases that wrote each earlier format of the coordinator's database."""
 
 log = logging.getLogger("kittiwake")

@@ -11,7 +11,7 @@ _CAUSES: Final[dict[Deletion, str]] = {
     "deleted": "its worker group was deleted, or an operator has deleted its session",
     "removed": "its sink, condition or user was removed",
     "ended": "it has ended its session",
-    "unsubscribed": "it has closed a durable subscription",
+    "unsubscribed": "it has closed a durable or shared subscription",
     "disconnected": "its connection has ended, and its session is not durable",
 }
 

@@ -18,6 +18,7 @@ from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable_lifecycle.deadlines import Deadlines
 from cluster.connection_point.durable_lifecycle.expected_readers import ExpectedReaders
 from cluster.connection_point.filters.context_filters import ContextFilters
+from cluster.connection_point.hand_back.leavers import Leavers
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.handover import Handovers
@@ -84,7 +85,9 @@ class DurableSessions:
         tokens: RunTokens,
         readers: ExpectedReaders,
         deletions: Deletions,
+        leavers: Leavers,
     ) -> None:
+        self._leavers = leavers
         self._tokens = tokens
         self.readers = readers
         self._deletions = deletions
@@ -242,6 +245,7 @@ class DurableSessions:
     def end(self, session: Session, cause: Deletion) -> None:
         """End a session, and report its unread notifications."""
         durable, ended = session.as_durable, DurableEnded(session.client_id)
+        self._leavers.session_ended(session, cause)
         # What a sink's replaced queue still holds is also in the queues of another generation.
         if not (cause == "ended" and {PROVISIONAL_VARIABLE, RETIRING_VARIABLE} & durable.context.keys()):
             self._deletions.report(session.client_id, durable.unsettled, cause)
@@ -271,6 +275,8 @@ class DurableSessions:
     def discard(self, session: Session) -> None:
         """Delete a disconnected session from memory and disk, and remove its subscriptions from the matchers."""
         durable = session.as_durable
+        if session.residence.is_arriving:
+            self._leavers.session_ended(session, "ended")
         self._unregistered.pop(durable.number, None)
         del self._table.sessions[durable.number]
         self._table.touched.pop(durable.number, None)

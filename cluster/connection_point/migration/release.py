@@ -15,6 +15,7 @@ from typing import Protocol
 from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.loss_log import DROPPED
+from cluster.connection_point.hand_back.leavers import Leavers
 from cluster.connection_point.migration.handover import STEP_MS
 from cluster.connection_point.mqtt.will import Will
 from cluster.connection_point.mqtt.wills import Wills
@@ -58,7 +59,9 @@ class ConnectionRelease:
         intake: PublicationIntake,
         wills: Wills,
         clocks: ClockSync,
+        leavers: Leavers,
     ) -> None:
+        self._leavers = leavers
         self._clock = clock
         self._membership = membership
         self.connection_of = table.connection_of
@@ -132,6 +135,8 @@ class ConnectionRelease:
         self._counters["clients_disconnected_to_move"] += 1
         self.wills.hold(connection)
         protocol, session = connection.endpoint.mqtt, connection.session
+        if session is not None and session.durable is None:  # first, because what passes to a group is not dropped
+            self._leavers.session_ended(session, "disconnected", protocol)
         if session is not None and (unsent := backlog_of(connection)):
             count_drops(self._counters, {DROP_OLDEST: unsent})  # the policy of every MQTT subscription
             reason = f"{unsent} were still queued when it had to reconnect for a move"

@@ -2,7 +2,8 @@
 
 A subscription joins a group through its policy, `shared(NAME)`, so the membership is stored and migrated with a durable
 session. Its queue uses the drop_oldest policy. The exit point chooses which member receives a publication
-(`exit_point/shared_groups.py`). If the group's name ends in `per KEY`, it chooses by that key.
+(`exit_point/shared_groups.py`). If the group's name ends in `per KEY`, it chooses by that key. The messages of a member
+that leaves pass to the others (`hand_back/`).
 """
 
 from collections import OrderedDict

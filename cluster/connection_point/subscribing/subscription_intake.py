@@ -6,6 +6,7 @@ import msgspec
 
 from cluster.connection_point.clients.drop_reports import DropReports
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
+from cluster.connection_point.hand_back.leavers import Leavers
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.queue.interface import HeldSubscription
@@ -53,7 +54,9 @@ class SubscriptionIntake:
         rule_runner: RuleRunner,
         contexts: ContextSwitching,
         replays: Replays,
+        leavers: Leavers,
     ) -> None:
+        self._leavers = leavers
         self._replays = replays
         replays.is_matched, replays.withdraw = self._is_at_matchers, self._withdraw
         self._checks = checks
@@ -105,6 +108,7 @@ class SubscriptionIntake:
         now_us = self._table.connections[session.connection].now_us
         subscriptions.asked[frame.number] = AskedSubscription(filter, stored_policy, now_us)
         subscriptions.set_live(frame.number, True)
+        self._leavers.subscribed(session, frame.number)
         if session.durable is None:
             session.outbox.set_policy(frame.number, policy)
         if wants_retained:
@@ -123,6 +127,7 @@ class SubscriptionIntake:
         if frame.number not in subscriptions.held:
             self._out.write(session, frames.Done(frame.request))
             return
+        self._leavers.unsubscribed(session, frame.number)
         subscriptions.asked.pop(frame.number, None)
         subscriptions.fetchers.pop(frame.number, None)
         self._replays.close(session, frame.number)

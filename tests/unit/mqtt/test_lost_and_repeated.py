@@ -98,16 +98,6 @@ def test_each_subscribe_brings_the_retained_messages_again():
     assert numbers(site.device("screen", "t", "t")) == [1, 1]
 
 
-def test_the_messages_of_a_member_whose_session_ends_go_to_no_other():
-    site = Site()
-    site.device("first", "$share/g/t", **PERSISTENT).drop()
-    (sensor := site.device("sensor")).say(message(1))
-    second = site.device("second", "$share/g/t")
-    site.device("first")  # a clean start ends the session
-    sensor.say(message(2))
-    assert numbers(second) == [2]
-
-
 @pytest.mark.parametrize(("version", "reason"), [(4, Reason.SUCCESS), (5, Reason.NOT_AUTHORIZED)])
 def test_a_refusal_looks_like_a_success_in_mqtt_3(version, reason):
     site = Site(users=True)

@@ -1,0 +1,64 @@
+"""Picks the member of a shared group that takes a message which another member has left behind.
+
+The rules are those of the exit point (`exit_point/shared_groups.py`), so a key goes to the member that also gets its
+later messages. A message without a key prefers a member that can take it now.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Any
+from zlib import crc32
+
+import msgspec
+
+from cluster.conditions.asking import accepts_result
+from cluster.language import decode_normal, normal_matches
+from cluster.messages.hand_back import GroupMessage, ListedMember
+from cluster.rules.parser import parse_key
+from cluster.wire.draws import draw_of_key, mixed
+from cluster.wire.results import PUBLISHER_PREFIX
+from cluster.wire.split import is_split, narrowed, readings_in
+
+_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
+
+
+class Candidates:
+    """The members of one group."""
+
+    def __init__(self, members: list[ListedMember]) -> None:
+        self.members = members
+        by_filter: defaultdict[bytes, list[ListedMember]] = defaultdict(list)
+        for one in members:
+            by_filter[one.normal_form].append(one)
+        self._by_filter = [(decode_normal(form), alike) for form, alike in by_filter.items()]
+        self._per = parse_key(members[0].member.per) if members else None
+
+    def assign(self, message: GroupMessage) -> list[tuple[ListedMember, GroupMessage]]:
+        """Return the message with its member, or nothing if no member matches it.
+
+        A split message whose readings go to different members is divided among them.
+        """
+        readings = readings_in(_attributes(message.payload))
+        chosen = dict.fromkeys(filter(None, [self._choose(message, one) for one in readings]))
+        if len(chosen) > 1:
+            return [(member, self._part_for(member, message)) for member in chosen]
+        return [(member, message) for member in chosen]
+
+    def _part_for(self, member: ListedMember, message: GroupMessage) -> GroupMessage:
+        assert is_split(message.payload), "one reading for several members"
+        payload = narrowed(message.payload, lambda reading: self._choose(message, _attributes(reading)) is member)
+        return msgspec.structs.replace(message, payload=payload)
+
+    def _choose(self, message: GroupMessage, reading: Mapping[str, Any]) -> ListedMember | None:
+        publisher, values = message.run[0], dict(reading)
+        matching = [one for form, alike in self._by_filter if normal_matches(form, values) for one in alike]
+        if publisher.startswith(PUBLISHER_PREFIX):
+            matching = [one for one in matching if accepts_result(one.member, values)]
+        key = None if self._per is None else self._per.key(values, publisher)
+        draw = mixed(crc32(publisher.encode()) ^ message.sequence) if key is None else draw_of_key(key)
+
+        def rank(one: ListedMember) -> tuple[bool, bool, int]:
+            is_preferred = key is not None or (one.is_settled and one.has_space)
+            return one.member.is_connected, is_preferred, mixed(draw ^ one.member.name)
+
+        return max(matching, key=rank, default=None)
