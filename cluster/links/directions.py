@@ -27,7 +27,7 @@ from cluster.uplink.destination import PublishingDestination
 from cluster.uplink.ends import RECONNECT, Destination, Source
 from cluster.uplink.forms import Route
 from cluster.uplink.reading import Reading
-from cluster.uplink.source import WANTED, SubscribingSource
+from cluster.uplink.source import SESSION_S, WANTED, SubscribingSource
 from cluster.users.names import INTERNAL_USER, LINK_SOURCE_PREFIX
 from cluster.users.template import form_of
 from cluster.wire import frames
@@ -66,7 +66,7 @@ class LinkOptions:
     """The client id at an MQTT broker, or "" to derive one."""
     mqtt_version: int = 5
     """4 for MQTT 3.1.1, or 5."""
-    session_s: int = 86_400
+    session_s: int = SESSION_S
 
     def check(self, *, from_mqtt: bool, to_mqtt: bool) -> None:
         """Raise ConfigError unless the options suit these ends."""

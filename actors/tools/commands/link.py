@@ -123,7 +123,7 @@ def link() -> None:
 @click.option(
     "--session-expiry",
     type=DurationType(),
-    default="1d",
+    default="30d",
     show_default=True,
     help="How long the source keeps collecting for a link that is not running.",
 )

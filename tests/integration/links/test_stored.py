@@ -4,6 +4,7 @@ import contextlib
 
 import pytest
 
+from actors.tools.commands.link import run_link
 from cluster import connect
 from cluster.client.address import parse_url, tcp_connector
 from cluster.errors import ConfigError
@@ -162,3 +163,21 @@ async def test_a_placed_report_replaces_stored_readings_only_on_request(tmp_path
         else:
             assert await stored_at(city, 1) == [1]
             assert "upstream stores every reading" in uplink.status().summary_note
+
+
+@conversation
+async def test_the_source_keeps_collecting_for_a_link_that_is_stopped_over_a_weekend(tmp_path):
+    async with (
+        edge_broker(tmp_path / "city") as city,
+        edge_broker(tmp_path / "home") as home,
+        linked(tmp_path / "link", home.url, city.url),
+    ):
+        (session,) = (
+            one
+            for shell in home.supervisor.connection_points
+            for one in shell.handler.machine.parts.table.sessions.values()
+            if "/link/to/" in one.client_id
+        )
+        assert session.durable.expires_s == 30 * 86_400
+    (option,) = (one for one in run_link.params if one.name == "session_expiry")
+    assert option.default == "30d"
