@@ -11,6 +11,8 @@ result to `Gate.checked`.
     not listed (a guest)                                   a token, a password that the directory accepts, or a
                                                            certificate if the file has a `certificates` section
 
+The cluster's own secret also opens the queue of a listed user's sink, so that a wrong `password_file` loses nothing.
+
 A token or the directory can therefore never impersonate a user who has a secret.
 
 A login lasts while `Gate.current` returns a permission for it. That is the one place that checks its user, secret,
@@ -36,6 +38,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from cluster.config.sinks import sink_of
 from cluster.errors import ConfigError
 from cluster.messages import SDK_LISTENER, ClientCertificate, TrustChanged, Users
 from cluster.mqtt.client_ids import CLIENT_ID_BYTES, shortened
@@ -352,8 +355,12 @@ class Gate:
         """Authenticate a login at `now_ms` (Unix milliseconds), or return the slow check that it needs."""
         if self.is_open:
             return LoggedIn(EVERYTHING_ALLOWED, request.client_id)
-        if request.user == INTERNAL_USER and self.internal_secret and self.internal_secret.matches(request.password):
-            return self._admitted(INTERNAL_USER, request)
+        may_be_internal = request.user == INTERNAL_USER or sink_of(request.client_id) is not None
+        if may_be_internal and self.internal_secret and self.internal_secret.matches(request.password):
+            # A refusal must end here too, or the directory would be sent the cluster's secret.
+            if self.permission(request.user) is None:
+                return _wrong("the sink's user is not in the users file, or is disabled")
+            return self._admitted(request.user, request)
         # On such a listener only the certificate identifies the client, whatever name and password it sends.
         if request.listener in self.identity_listeners:
             return self._by_certificate(replace(request, user="", password=""), now_ms)

@@ -117,8 +117,11 @@ def local_client(
     )
 
 
-def internal_client(config: Config, name: str, **options: Any) -> Client:
-    """Like `local_client`, but log in as the cluster's own user, by default with the client id `kittiwake/NAME`."""
+def internal_client(config: Config, name: str, user: str = INTERNAL_USER, **options: Any) -> Client:
+    """Like `local_client`, but log in with the cluster's own secret, by default with the client id `kittiwake/NAME`.
+
+    Another `user` is admitted only with the client id of a sink.
+    """
 
     def secret() -> str:  # read for each connection, because it changes when the cluster restarts
         return internal_secret(bytes.fromhex(run_file_of(config).secret))
@@ -126,7 +129,7 @@ def internal_client(config: Config, name: str, **options: Any) -> Client:
     port, client_id = config.client_port, options.pop("client_id", f"{INTERNAL_USER}/{name}")
     if port.tls is None and not is_loopback(port.host) and not has_users(config):
         return local_client(config, client_id=client_id, **options)  # the secret would cross the network in clear
-    return local_client(config, user=INTERNAL_USER, password=secret, client_id=client_id, **options)
+    return local_client(config, user=user, password=secret, client_id=client_id, **options)
 
 
 def local_connector(

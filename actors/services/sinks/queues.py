@@ -155,13 +155,13 @@ class _WaitingRunner(SinkRunner):
         row = super().report()
         return row | {"stalled_s": 0.0} if row["state"] == "running" else row
 
-    async def _deliver(self, client: Client) -> None:
+    async def _deliver(self, client: Client, *, only_subscribes: bool = False) -> None:
         if not client.held:
             await self._prepare(client)
         elif PROVISIONAL_VARIABLE in client.context:
             await client.close(end_session=True)
             return
-        await super()._deliver(client)
+        await super()._deliver(client, only_subscribes=only_subscribes)
 
     async def _prepare(self, client: Client) -> None:
         """Give the queue its marks and context variables, before it subscribes."""
@@ -229,9 +229,9 @@ class _RetiringRunner(SinkRunner):
         await asyncio.sleep(self._retry_s[0])
         return None
 
-    async def _deliver(self, client: Client) -> None:
+    async def _deliver(self, client: Client, *, only_subscribes: bool = False) -> None:
         if client.held and PROVISIONAL_VARIABLE not in client.context:
-            await super()._deliver(client)
+            await super()._deliver(client, only_subscribes=only_subscribes)
             if not self._is_drained:
                 return
         await client.close(end_session=True)

@@ -175,6 +175,8 @@ class SinkRunner:
             except Exception as error:  # one sink's failure must not end the others
                 if not isinstance(error, KittiwakeError):
                     log.exception("sink %s has failed", self._name)
+                if self._settings.user is not None and not self.has_queue:
+                    await self._open_queue_without_password(self._settings.user)
                 self._record_failure(error)
                 self._progress.state = "failed"
             if has_lasted := time.monotonic() - begun_s > RESTART_S_MAX:
@@ -184,18 +186,31 @@ class SinkRunner:
             await self.retry.wait(delay_s)
             delay_s = min(2 * delay_s, RESTART_S_MAX)
 
+    async def _open_queue_without_password(self, user: str) -> None:
+        """Make the queue collect what the user may receive, although the sink cannot log in to deliver it.
+
+        Reading those publications from the output later would need `output.all`, and a role with `past`.
+        """
+        with contextlib.suppress(KittiwakeError):  # the sink reports the failure of its own login instead
+            options = self._durable_options | {"client_id": self.client_id}
+            async with internal_client(self._config, self._name, user, **options) as client:
+                await self._deliver(client, only_subscribes=True)
+
     def _record_failure(self, error: object) -> None:
         self._progress.record_failure(f"sink {self._name}", error)
 
+    @property
+    def _durable_options(self) -> dict[str, Any]:
+        return {
+            "receive_window": DESTINATIONS[self._settings.kind].window,
+            "durable": True,
+            "manual_ack": True,
+            "expires": self._config.durable.expires_s_max,
+            "max_deliver": MAX_DELIVER,
+        }
+
     def _durable_client(self) -> Client:
-        return self._connect(
-            SESSION_PREFIX,
-            receive_window=DESTINATIONS[self._settings.kind].window,
-            durable=True,
-            manual_ack=True,
-            expires=self._config.durable.expires_s_max,
-            max_deliver=MAX_DELIVER,
-        )
+        return self._connect(SESSION_PREFIX, **self._durable_options)
 
     def _connect(self, prefix: str, **options: Any) -> Client:
         config, settings, name = self._config, self._settings, self._name + self.queue.suffix
@@ -204,7 +219,7 @@ class SinkRunner:
         password, client_id = read_setting(settings.password_file), client_id_of(name, settings, prefix)
         return local_client(config, user=settings.user, password=password, client_id=client_id, **options)
 
-    async def _deliver(self, client: Client) -> None:
+    async def _deliver(self, client: Client, *, only_subscribes: bool = False) -> None:
         if SESSION_VARIABLE not in client.context:  # a new durable session gets an id, because its positions restart
             await client.set_context({SESSION_VARIABLE: secrets.token_hex(8)})
         if client.context.get(PAST_VARIABLE, self._past) != self._past:
@@ -223,6 +238,8 @@ class SinkRunner:
         expects_gap = is_new_output if is_resumed else past is not None and past.since != NOW
         self.has_queue = True
         self.has_previous_filter = not self._is_configured(current) or len({current, *earlier}) > 1
+        if only_subscribes:
+            return
         async with self._open_destination(client) as destination:
             jobs = await self._open_alarms(destination)
             target = self._muting or destination

@@ -24,7 +24,7 @@ from cluster.coordinator.stored_state import StoredState, decode_state
 from cluster.health import verdict as health
 from cluster.metrics.health import health_series
 from cluster.wire.dead_letters import pending_letters
-from tests.support.brokers.edge import edge_config
+from tests.support.brokers.edge import edge_config, write_users
 from tests.support.brokers.edge_commands import reporting
 from tests.support.cluster.uplink import Site
 from tests.support.conversation import conversation
@@ -82,9 +82,10 @@ async def test_publishers_wait_for_a_sink_whose_queue_needs_an_output_that_is_go
 
 @conversation
 async def test_a_sink_that_cannot_subscribe_is_given_up_and_reported(tmp_path):
+    write_users(tmp_path, sensor={"publish": "all"})
     login = {"user": "ana", "password_file": str(tmp_path / "missing")}
     async with broker_with(tmp_path, "http://127.0.0.1:9/", **login) as broker, reporting(broker):
-        await publish(broker, numbered(1))
+        await publish(broker, numbered(1), user="sensor", password="sensor")
         start, sink = texts(broker)
         assert "before sink chat could receive" in start
         assert "cannot subscribe" in sink
