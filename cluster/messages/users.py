@@ -9,7 +9,7 @@ class ClientCertificate(NamedTuple):
     """What a client's verified TLS certificate depends on."""
 
     setting: str  # of the port's files
-    authority: bytes  # the root of its chain; empty after a resumed handshake
+    authority: bytes  # the one in `client_ca` at which its chain ends; empty after a resumed handshake
     ids: tuple[bytes, ...]  # its own, and those of its intermediate authorities
     ends_ms: int  # in Unix milliseconds
 

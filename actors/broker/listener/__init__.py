@@ -19,6 +19,7 @@ handshakes         the thread that runs TLS handshakes
 tls_contexts       chooses each client's key exchange, and keeps the keys of session tickets
 certificate_files  loads and reloads the server certificate
 client_trust       the clients' authorities and revocation lists: who is revoked, and who is locked out
+forged_chains      keeps a forged certificate from being blamed on a revocation list
 der                reads fields of certificates and revocation lists
 gathering          batches small messages from many clients
 backlog            lets the clients of an overloaded process take turns

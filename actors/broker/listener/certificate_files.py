@@ -12,8 +12,9 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import NamedTuple
 
-from actors.broker.listener.client_trust import ClientTrust
+from actors.broker.listener.client_trust import LIST_ERRORS, ClientTrust
 from actors.broker.listener.der import Certificate, blocks_in
+from actors.broker.listener.forged_chains import check_signatures_before_lists
 from actors.broker.listener.tls_contexts import TlsContexts
 from cluster.config import ListeningPort, MqttListener, TlsFiles
 from cluster.errors import ConfigError
@@ -112,6 +113,11 @@ class CertificateFiles:
         is_early = time.time() < self._starts_s
         return [f"{self.setting}: the certificate is not valid yet"] * is_early + self.trust.lockouts()
 
+    def record_refusal(self, context: ssl.SSLContext, verify_code: int) -> None:
+        """Record why a handshake with this context has refused a certificate, if the present files are to blame."""
+        if verify_code in LIST_ERRORS and context in self.contexts:
+            self.trust.list_errors.add(verify_code)
+
     def refresh(self) -> None:
         """Reload the files if they have changed. If they are unusable, log once and keep the old certificate."""
         self._warn_of_lockout()
@@ -198,6 +204,8 @@ def _read_context(files: TlsFiles, setting: str, options: TlsOptions) -> tuple[s
     if files.client_ca is not None:
         load_authorities(context, files.client_ca, f"{setting}: client_ca")
         context.verify_mode = ssl.CERT_REQUIRED if options.requires_certificate else ssl.CERT_OPTIONAL
+        # An issuing authority needs no root beside it, which would admit the clients of all its other authorities.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if files.client_crl is not None:
         _load_revocations(context, files.client_crl, setting)
     if options.ciphers is None:
@@ -262,6 +270,7 @@ def _load_revocations(context: ssl.SSLContext, path: str, setting: str) -> None:
     if not context.cert_store_stats()["crl"]:
         raise ConfigError(f"{setting}: client_crl {path}: {expected}")
     context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
+    check_signatures_before_lists(context)
 
 
 def _why(error: Exception, expected: str) -> str:

@@ -13,10 +13,13 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-_ALTERNATIVE_NAMES = bytes.fromhex("551d11")
-"""The object identifier of the extension subjectAltName."""
+# The object identifiers of extensions (RFC 5280).
+_ALTERNATIVE_NAMES, _SUBJECT_KEY, _AUTHORITY_KEY = map(bytes.fromhex, ("551d11", "551d0e", "551d23"))
+_REASON, _DELTA, _DISTRIBUTION_POINT = map(bytes.fromhex, ("551d15", "551d1b", "551d1c"))
+_TEMPORARY_REASONS = bytes.fromhex("0a0106"), bytes.fromhex("0a0108")  # certificateHold, removeFromCRL
 _INTEGER, _UTC_TIME, _GENERALISED_TIME, _SEQUENCE = 0x02, 0x17, 0x18, 0x30  # tags (RFC 5280)
 _VERSION, _EXTENSIONS, _DNS_NAME, _IP_ADDRESS = 0xA0, 0xA3, 0x82, 0x87
+_LIST_EXTENSIONS, _KEY_IDENTIFIER = 0xA0, 0x80
 
 _ENCODINGS = {0x14: "latin-1", 0x1C: "utf-32-be", 0x1E: "utf-16-be"}  # by a string's tag
 _COMMON_NAME = bytes.fromhex("550403")
@@ -32,12 +35,18 @@ class Certificate(NamedTuple):
     end_s: float
     subject: Name
     key: bytes
+    key_id: bytes
+    issuer_key_id: bytes
+    """The identifiers of the subject's and the issuer's key, which distinguish authorities of one name, or b""."""
 
     @classmethod
     def of(cls, der: bytes) -> Certificate:
-        serial, _, issuer, validity, subject, key, *_ = (field for tag, field in _fields(der) if tag != _VERSION)
+        fields = _fields(der)
+        serial, _, issuer, validity, subject, key, *_ = (field for tag, field in fields if tag != _VERSION)
         start_s, end_s = map(_seconds, _elements(validity))
-        return cls(serial, _name(issuer), start_s, end_s, _name(subject), key)
+        extensions = _extensions_in(fields, _EXTENSIONS)
+        key_id = next((content for _, content in _elements(extensions.get(_SUBJECT_KEY, b""))), b"")
+        return cls(serial, _name(issuer), start_s, end_s, _name(subject), key, key_id, _issuer_key_id(extensions))
 
 
 class RevocationList(NamedTuple):
@@ -45,17 +54,25 @@ class RevocationList(NamedTuple):
     start_s: float
     end_s: float  # its next update, after which OpenSSL refuses all of the issuer's certificates
     entries: bytes
+    issuer_key_id: bytes  # or b""
+    scope: bytes  # the encoded distribution point to which it is limited, or b""
+    is_delta: bool  # whether it has only the changes since another list
 
     @classmethod
     def of(cls, der: bytes) -> RevocationList:
         _, (_, issuer), start, *rest = (one for one in _fields(der) if one[0] != _INTEGER)  # the version is optional
         end_s = next((_seconds(one) for one in rest if one[0] in (_UTC_TIME, _GENERALISED_TIME)), math.inf)
-        return cls(
-            _name(issuer), _seconds(start), end_s, next((content for tag, content in rest if tag == _SEQUENCE), b"")
-        )
+        entries = next((content for tag, content in rest if tag == _SEQUENCE), b"")
+        extensions = _extensions_in(rest, _LIST_EXTENSIONS)
+        key_id, scope = _issuer_key_id(extensions), extensions.get(_DISTRIBUTION_POINT, b"")
+        return cls(_name(issuer), _seconds(start), end_s, entries, key_id, scope, _DELTA in extensions)
 
-    def serials(self) -> Iterator[bytes]:
-        return (_elements(entry)[0][1] for _, entry in _elements(self.entries))
+    def serials(self, *, with_holds: bool = True) -> Iterator[bytes]:
+        """Yield the revoked serial numbers. A *hold* is a revocation that a later list can lift."""
+        for _, entry in _elements(self.entries):
+            (_, serial), _, *extensions = _elements(entry)
+            if with_holds or not extensions or _extensions(extensions[0][1]).get(_REASON) not in _TEMPORARY_REASONS:
+                yield serial
 
 
 def blocks_in(text: str, label: str = "CERTIFICATE") -> list[bytes]:
@@ -78,16 +95,28 @@ def _name(content: bytes) -> Name:
 
 def hosts_of(certificate: bytes) -> list[str]:
     """Return the DNS names and IP addresses of a certificate."""
-    for tag, field in _fields(certificate):
-        for _, extension in _elements(_elements(field)[0][1]) if tag == _EXTENSIONS else []:
-            (_, identifier), *_, (_, value) = _elements(extension)
-            if identifier == _ALTERNATIVE_NAMES:
-                return [
-                    name.decode("ascii", "replace") if kind == _DNS_NAME else str(ipaddress.ip_address(name))
-                    for kind, name in _elements(_elements(value)[0][1])
-                    if kind in (_DNS_NAME, _IP_ADDRESS)
-                ]
-    return []
+    names = _extensions_in(_fields(certificate), _EXTENSIONS).get(_ALTERNATIVE_NAMES, b"")
+    return [
+        name.decode("ascii", "replace") if kind == _DNS_NAME else str(ipaddress.ip_address(name))
+        for _, sequence in _elements(names)
+        for kind, name in _elements(sequence)
+        if kind in (_DNS_NAME, _IP_ADDRESS)
+    ]
+
+
+def _extensions_in(fields: list[Element], tag: int) -> dict[bytes, bytes]:
+    return next((_extensions(_elements(field)[0][1]) for kind, field in fields if kind == tag), {})
+
+
+def _extensions(content: bytes) -> dict[bytes, bytes]:
+    """Return the encoded value of each extension in a sequence, by its object identifier."""
+    extensions = (_elements(one) for _, one in _elements(content))
+    return {identifier: value for (_, identifier), *_, (_, value) in extensions}
+
+
+def _issuer_key_id(extensions: dict[bytes, bytes]) -> bytes:
+    parts = (one for _, sequence in _elements(extensions.get(_AUTHORITY_KEY, b"")) for one in _elements(sequence))
+    return next((content for tag, content in parts if tag == _KEY_IDENTIFIER), b"")
 
 
 def _seconds(time: Element) -> float:

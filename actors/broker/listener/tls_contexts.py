@@ -54,7 +54,7 @@ class TlsContexts:
         self._checks_clients = default.verify_mode != ssl.CERT_NONE
         self._kinds = [Tickets.NONE]
         if secret and resumes and not self._checks_clients:  # a key for TLS 1.2 must not last
-            self._kinds += [Tickets.SHARED_KEY, Tickets.OWN_KEY] if _openssl() else [Tickets.SHARED_KEY]
+            self._kinds += [Tickets.SHARED_KEY, Tickets.OWN_KEY] if openssl() else [Tickets.SHARED_KEY]
         self._may_use_p_256 = bool(secret) and _host_allows_p_256()
         self._contexts: dict[tuple[Tickets, bool], ssl.SSLContext] = {}  # the flag is for P-256
         for tickets, uses_p_256 in product(self._kinds, {False, self._may_use_p_256}):
@@ -62,13 +62,16 @@ class TlsContexts:
             context = self._contexts[tickets, uses_p_256] = default if is_default else load()
             if uses_p_256:
                 context.set_ecdh_curve("prime256v1")
-            if self._checks_clients and (library := _openssl()):  # TLS 1.2 can also resume by a session ID
-                library.SSL_CTX_ctrl(_pointer(context), _SET_CACHE_MODE, ctypes.c_long(_CACHE_OFF), None)
-            elif library := _openssl():  # without `client_ca`, each handshake would search an empty store for a chain
-                library.SSL_CTX_ctrl(_pointer(context), _SET_MODE, ctypes.c_long(_NO_AUTO_CHAIN), None)
+            if self._checks_clients and (library := openssl()):  # TLS 1.2 can also resume by a session ID
+                library.SSL_CTX_ctrl(pointer_of(context), _SET_CACHE_MODE, ctypes.c_long(_CACHE_OFF), None)
+            elif library := openssl():  # without `client_ca`, each handshake would search an empty store for a chain
+                library.SSL_CTX_ctrl(pointer_of(context), _SET_MODE, ctypes.c_long(_NO_AUTO_CHAIN), None)
             if tickets is not Tickets.NONE:
                 context.options &= ~ssl.OP_NO_TICKET
                 context.num_tickets = 1
+
+    def __contains__(self, context: ssl.SSLContext) -> bool:
+        return context in self._contexts.values()
 
     def choose(self, first_bytes: bytes) -> ssl.SSLContext:
         """Return the context for the client that has sent these bytes."""
@@ -103,18 +106,18 @@ def _host_allows_p_256() -> bool:
 
 
 @functools.cache
-def _openssl() -> ctypes.PyDLL | None:
+def openssl() -> ctypes.PyDLL | None:
     """Return the library behind `ssl`, or None if this Python hides its functions."""
     library = ctypes.PyDLL(getattr(_ssl, "__file__", None))
     return library if sys.implementation.name == "cpython" and hasattr(library, "SSL_CTX_ctrl") else None
 
 
-def _pointer(context: ssl.SSLContext) -> ctypes.c_void_p:
+def pointer_of(context: ssl.SSLContext) -> ctypes.c_void_p:
     return ctypes.c_void_p.from_address(id(context) + object.__basicsize__)  # PySSLContext begins with its SSL_CTX
 
 
 def _set_ticket_key(context: ssl.SSLContext, key: bytes) -> None:
     """Set a context's ticket key and lifetime, for which Python has no method. Otherwise it keeps its random key."""
-    if (library := _openssl()) is not None:
-        library.SSL_CTX_ctrl(_pointer(context), _SET_TICKET_KEYS, ctypes.c_long(len(key)), key)
-        library.SSL_CTX_set_timeout(_pointer(context), ctypes.c_long(DAY_S))
+    if (library := openssl()) is not None:
+        library.SSL_CTX_ctrl(pointer_of(context), _SET_TICKET_KEYS, ctypes.c_long(len(key)), key)
+        library.SSL_CTX_set_timeout(pointer_of(context), ctypes.c_long(DAY_S))

@@ -166,6 +166,8 @@ class TlsSocket(asyncio.BufferedProtocol):
             self._reason = f"no TLS: {_cause_of(error)}"
             if isinstance(error, ssl.SSLCertVerificationError):  # such as "certificate revoked", or "CRL has expired"
                 self._reason += f": {error.verify_message}"
+                assert self._tls is not None, "a verification without a session"
+                self._handshakes.files.record_refusal(self._tls.context, error.verify_code)
             self._tcp.close()
         else:
             self._reason = "the client has left during the handshake; it may have refused the certificate"

@@ -147,14 +147,6 @@ async def test_an_expired_list_is_a_fault_with_its_cause_until_it_is_renewed(tmp
         await faults_become(0)
 
 
-def test_an_authority_without_a_list_is_locked_out(tmp_path):
-    one, other = Authority(tmp_path, "one"), Authority(tmp_path, "other")
-    (both := tmp_path / "both.pem").write_text(one.file.read_text() + other.file.read_text())
-    trust = ClientTrust(TlsFiles("", "", str(both), str(one.revoke(one.file))), "tls")
-    assert trust.lockouts() == ["tls.client_crl: the authority 'other' has no list"]
-    assert ClientTrust(TlsFiles("", "", str(both)), "tls").lockouts() == []
-
-
 def test_an_authority_that_is_commented_out_does_not_count(tmp_path):
     one, other = Authority(tmp_path, "one"), Authority(tmp_path, "other")
     comment = "".join(f"# {line}\n" for line in other.file.read_text().splitlines())

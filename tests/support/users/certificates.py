@@ -17,13 +17,21 @@ class Authority:
     """A test certificate authority. `file` is its certificate, which clients pass as `ca`."""
 
     def __init__(
-        self, folder: Path, name: str = "ca", *, key_usage: bool = True, parent: Authority | None = None
+        self,
+        folder: Path,
+        name: str = "ca",
+        *,
+        key_usage: bool = True,
+        parent: Authority | None = None,
+        signs_lists: bool = True,
     ) -> None:
         self._folder = folder
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._subject = _named(name)
         issuer = parent or self
-        builder = _builder(self._subject, issuer._subject, self._key, issuer._key, signs=True, key_usage=key_usage)
+        builder = _builder(self._subject, issuer._subject, self._key, issuer._key, signs=True, key_usage=False)
+        if key_usage:
+            builder = builder.add_extension(_usage(signs=True, signs_lists=signs_lists), critical=True)
         self.file = folder / f"{name}.pem"
         self.file.write_bytes(builder.sign(issuer._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
 
@@ -101,12 +109,12 @@ def _builder(
     return builder.add_extension(_usage(signs=signs), critical=True) if key_usage else builder
 
 
-def _usage(*, signs: bool) -> x509.KeyUsage:
+def _usage(*, signs: bool, signs_lists: bool = True) -> x509.KeyUsage:
     others = ("content_commitment", "key_encipherment", "data_encipherment", "key_agreement", "encipher_only")
     return x509.KeyUsage(
         digital_signature=not signs,
         key_cert_sign=signs,
-        crl_sign=signs,
+        crl_sign=signs and signs_lists,
         decipher_only=False,
         **dict.fromkeys(others, False),
     )

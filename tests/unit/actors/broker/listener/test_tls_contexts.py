@@ -93,7 +93,7 @@ def test_the_shared_key_never_encrypts_a_tls_1_2_ticket(site):
 
 
 def test_without_a_way_to_change_its_key_tls_1_2_gets_no_ticket(site, monkeypatch):
-    monkeypatch.setattr(tls_contexts, "_openssl", lambda: None)
+    monkeypatch.setattr(tls_contexts, "openssl", lambda: None)
     tickets = [connect(site.device(version), site.worker()).session.has_ticket for version in (TLS_1_2, TLS_1_3)]
     assert tickets == [False, True]
 
@@ -170,5 +170,7 @@ def test_only_a_port_with_authorities_searches_them_for_its_chain(site, tmp_path
         certificate.write_bytes(certificate.read_bytes() + middle.file.read_bytes())
     worker = site.worker(client_ca=str(middle.file) if source == "client_ca" else None)
     context = connect(site.device(), worker).server.context  # the device knows only the root
-    mode = tls_contexts._openssl().SSL_CTX_ctrl(tls_contexts._pointer(context), tls_contexts._SET_MODE, c_long(0), None)
+    mode = tls_contexts.openssl().SSL_CTX_ctrl(
+        tls_contexts.pointer_of(context), tls_contexts._SET_MODE, c_long(0), None
+    )
     assert bool(mode & tls_contexts._NO_AUTO_CHAIN) == (source == "certificate")
