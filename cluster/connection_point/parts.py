@@ -528,5 +528,6 @@ class Parts:
             replays=replays,
             writer=self.notification_writer,
             prompt=self.prompt_subscribers,
+            leavers=leavers,
             rule_keys=config.folding.keys,
         )

@@ -17,6 +17,7 @@ from cluster.connection_point.delivery.notification_writer import NotificationWr
 from cluster.connection_point.delivery.prompt_subscribers import PromptSubscribers
 from cluster.connection_point.delivery.run_tokens import RunTokens, Token, tokens_of
 from cluster.connection_point.delivery.split_messages import SplitMessages, is_mqtt_subscriber
+from cluster.connection_point.hand_back.leavers import FormerMember, Leavers
 from cluster.connection_point.journal import Journal, RemovePublisher, SaveWatermarks
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.queue import deduplication
@@ -69,6 +70,7 @@ class NotificationIntake:
         replays: Replays,
         writer: NotificationWriter,
         prompt: PromptSubscribers,
+        leavers: Leavers,
         rule_keys: int,
     ) -> None:
         self.rule_keys = rule_keys  # the most keys in one rule, which bounds a burst of its results
@@ -81,6 +83,7 @@ class NotificationIntake:
         self._replays = replays
         self._writer = writer
         self._prompt = prompt
+        self._leavers = leavers
         self._groups = GroupDeliveries()
         self._exit_points: set[int] = set()  # those that have ever sent a message
         self.gathered: list[Deliver] = []
@@ -136,7 +139,12 @@ class NotificationIntake:
         taken: list[int] = []  # those whose watermarks are saved, to detect duplicates after a restart
         summaries = SummaryAudience(message, self._table.placed) if message.summaries else None
         sole_digest = digest_of(names[0][0]) if len(names) == 1 else None  # computed once for all subscribers
+        former_members = self._leavers.former
         for number, chunk, runs, chosen in shares(message, names):
+            if number in former_members:
+                former = former_members[number]
+                self._hand_back(former, chunk, [index in duplicates for index in chosen], splits, summaries)
+                unstored += runs if former.is_durable else []
             session = sessions.get(number)
             if session is None:
                 # A crash would restore the ended session, without these. They wait for no later batch than its end,
@@ -206,6 +214,27 @@ class NotificationIntake:
         if can_wait:
             self._journal.postpone()
         self._tokens.received(tokens, can_wait=message.can_wait)
+
+    def _hand_back(
+        self,
+        former: FormerMember,
+        chunk: Chunk,
+        came_before: list[bool],
+        splits: SplitMessages | None,
+        summaries: SummaryAudience | None,
+    ) -> None:
+        """Pass on the notifications for shared subscriptions that their session has left since they were matched."""
+        session = former.as_session()
+        # What a copy has received is not always passed on, so it must not make a retransmission count as a duplicate.
+        new = chunk if former.is_copy else self._groups.deduplicate(session, chunk, came_before)
+        repeated_splits = () if splits is None else splits.repeated(chunk, new)
+        if summaries is not None:
+            new = summaries.addressed(session, new)
+        if new.run:
+            new = new.only(session.subscriptions.live)
+        if splits is not None and new.run:
+            new = splits.restored(session, new, repeated_splits)
+        self._leavers.arrived(former, new)
 
     def discard_publishers(self, finished: list[Key]) -> None:
         """Delete the watermarks of publisher instances that will never retransmit."""

@@ -216,6 +216,35 @@ def run(site, steps):
         site.step()
 
 
+@pytest.mark.parametrize("seed", range(10))
+def test_members_die_one_after_another_while_messages_are_on_their_way(seed):
+    site = Site(seed)
+    survivor = Member(site, "survivor", 0)
+    mortals = [Member(site, f"mortal {n}", n % 2, works=False, expiry_s=n // 2) for n in range(4)]
+    send(site)
+    for one in mortals:
+        run(site, 120)
+        one.drop()
+    site.wait(10)
+    assert sorted(survivor.numbers) == EVERYTHING
+
+
+@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("layer", ["connection_points", "matchers", "exit_points"])
+def test_a_member_dies_while_the_cluster_shrinks(layer, seed):
+    site = Site(seed)
+    survivor, leaver = Member(site, "survivor", 0), Member(site, "leaver", 1, works=False)
+    send(site)
+    run(site, 100)
+    site.scale(**{layer: 1})
+    run(site, 100)
+    if leaver.socket is not None:
+        leaver.drop()
+    site.wait(30)
+    assert sorted(survivor.numbers) == EVERYTHING
+    assert (HOME in site.assembly.roles) is (layer != "connection_points")
+
+
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.parametrize("victim", [HOME, Peer(CONNECTION_POINT, 0), Peer(MATCHER, 0), Peer(EXIT_POINT, 1)], ids=str)
 def test_a_crash_during_the_hand_back_of_a_persistent_member_loses_nothing(victim, seed):
