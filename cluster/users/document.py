@@ -34,6 +34,7 @@ from cluster.users import template
 from cluster.users.directory import Hook, check_hook
 from cluster.users.named_files import DamagedFileError, NamedFiles
 from cluster.users.names import NAME, NAME_RULE, user_name_error
+from cluster.users.result_grants import grant_error
 from cluster.users.secrets import parse_secret
 from cluster.users.tokens import Tokens, TokenValidator
 
@@ -364,6 +365,8 @@ def _role(value: Any, lines: Lines, path: Places) -> Role:
     if (tree := template.tree_of(role.publish)) is not None and (paths := lists_in(tree)):
         reason = f"any() and all() cannot be enforced here, because a payload can have more elements of {paths[0]}"
         raise ConfigError(_located(lines, (*path, "publish"), f"{reason} than its attributes show"))
+    if reason := grant_error(role.receive):
+        raise ConfigError(_located(lines, (*path, "receive"), reason))
     return role
 
 

@@ -44,12 +44,12 @@ from cluster.payloads.rules import AUTO, TopicMeaning
 from cluster.payloads.sparkplug import is_sparkplug_topic
 from cluster.payloads.text import short_text
 from cluster.users.payload_binding import Stated, add_stated, stated_values, with_values
+from cluster.users.template import EVERYWHERE
 from cluster.wire.content import CONTENT, Content, content_attributes, take_content
 from cluster.wire.reserved import CARRIED, INTERNAL, REMOVED
 from cluster.wire.results import HIDDEN
 from cluster.wire.split import PART, is_reading_payload, is_split, reading_payload, readings_in, split_message
 
-EVERYWHERE: Final[NormalForm] = ((),)
 MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 READINGS_MAX: Final = 256
 """Maximum number of value combinations that are checked against a role's publish filter.

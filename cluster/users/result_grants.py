@@ -36,6 +36,7 @@ from cluster.language.normal import (
 from cluster.language.printer import literal_text, name_text
 from cluster.language.tree import all_of, kind_test, member_of
 from cluster.messages import Definition
+from cluster.users.template import CLIENT, USER, attributes_in, filter_of_user, unfilled
 from cluster.wire.results import (
     NAME_ATTRIBUTE,
     PER_ATTRIBUTE,
@@ -128,7 +129,22 @@ def asked_names(form: NormalForm) -> list[str]:
     return list(dict.fromkeys(value for atom in atoms for value in atom.values if isinstance(value, str)))
 
 
-def unrestricted_grants(receive: NormalForm) -> list[str]:
+def grant_error(receive: str) -> str:
+    """Return why a role's `receive` filter would reveal other users' results by accident, or "" if it would not."""
+    _, form, _ = filter_of_user(receive, USER, CLIENT, unfilled(receive))
+    # A name with a placeholder is each user's own, and one that starts with `$` is no condition over readings.
+    names = (one for one in _unrestricted_grants(form) if not (USER in one or attributes_in([one]) or one[:1] == "$"))
+    granted = list(map(literal_text, names))
+    if not granted:
+        return ""
+    return (
+        f"it would grant all results of {', '.join(granted)}, also those of readings that the role may not see. To "
+        f"restrict them, write {with_condition(granted[0])}. To grant all, write "
+        f"(condition == {granted[0]} and exists {SCOPE_ATTRIBUTE})"
+    )
+
+
+def _unrestricted_grants(receive: NormalForm) -> list[str]:
     """Return the rules for which a restricted role can see all results, as names or name prefixes.
 
     A role is restricted if it may see only some readings. A test of `condition_scope` in the same conjunction marks the

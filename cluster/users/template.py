@@ -25,6 +25,7 @@ from cluster.language.limits import DEFAULT_LIMITS, WIDEST_LIMITS
 from cluster.language.normal import NormalForm
 from cluster.language.normalise import normal_form
 from cluster.language.patterns import MATCHES, escape_like
+from cluster.language.printer import text_of
 from cluster.language.terms import condition_of, tested_term, tree_of_condition
 from cluster.language.text import tree_of_text
 from cluster.language.tree import (
@@ -66,6 +67,8 @@ _STRING: Final = re.compile(r"""(\blower\s*\([\s(]*)?("(?:[^"\\]|\\.)*"|(?:'[^']
 AttributeValue = str | int | float
 Attributes = Mapping[str, AttributeValue]
 NO_ATTRIBUTES: Final[Attributes] = {}
+EVERYWHERE: Final[NormalForm] = ((),)
+"""The normal form of `all`."""
 
 
 @lru_cache(maxsize=1024)
@@ -129,6 +132,22 @@ def attributes_in(values: Iterable[object]) -> set[str]:
 def unfilled(text: str) -> Attributes:
     """Return attributes whose values are their own placeholders, for examining a role's filter without a user."""
     return {name: f"{{user.{name}}}" for name in attributes_in(strings_in(text))}
+
+
+def filter_of_user(text: str, user: str, client: str, attributes: Attributes) -> tuple[Tree | None, NormalForm, str]:
+    """Fill in the placeholders of a role's filter for one user, and return (tree, normal form, text).
+
+    The tree is None if the filter can never match.
+    """
+    template = tree_of(text)
+    if template is None:
+        return None, (), NONE
+    tree = filled(template, user, client, attributes)
+    try:
+        form = normal_form(tree, DEFAULT_LIMITS)
+    except FilterError:
+        return None, (), NONE  # the filter can never match for this user name
+    return tree, form, ALL if form == EVERYWHERE else text_of(tree)
 
 
 def filled(

@@ -107,7 +107,9 @@ async def test_an_alarm_without_coordinates_is_at_its_stations_marker(tmp_path, 
 
 
 async def test_access_to_a_condition_by_name_does_not_put_its_devices_on_the_public_map(tmp_path, monkeypatch):
-    monkeypatch.setitem(ROLES, "public", {"receive": 'customer == "city" or condition in ("warm", "last")'})
+    monkeypatch.setitem(
+        ROLES, "public", {"receive": 'customer == "city" or (condition in ("warm", "last") and exists condition_scope)'}
+    )
     async with phones(tmp_path) as (fleet, service, _):
         assert await reached(fleet, service, sent("acme-1", temp=9, **HERE), "warm: acme-1") == ["here", "there"]
 
@@ -171,7 +173,9 @@ CELL = "53373, 142112"  # of HERE
     ],
 )
 async def test_a_key_has_a_place_only_if_that_is_shown_or_it_names_no_device(tmp_path, monkeypatch, per, is_shown, key):
-    monkeypatch.setitem(ROLES, "public", {"receive": 'customer == "city" or condition == "keyed"'})
+    monkeypatch.setitem(
+        ROLES, "public", {"receive": 'customer == "city" or (condition == "keyed" and exists condition_scope)'}
+    )
     async with phones(tmp_path, conditions=["keyed"], zones=["keyed"]) as (fleet, service, http):
         await fleet.boss.define("keyed", f"exists unit then when unit > 0 per {per}")
         reading = sent("city-1", unit=7, gps_lat="48.00001", gps_lon=11.00001, **HERE) | (

@@ -259,7 +259,7 @@ def test_check_explains_why_a_user_gets_no_alarms(path, monkeypatch, is_running)
     else:
         (path.parents[1] / "mine.yaml").write_text(json.dumps({"data_directory": "data", "conditions": texts}))
     path.parent.mkdir()
-    roles = "{acme: {receive: customer == 'acme'}, leaky: {receive: customer == 'acme' or condition == 'warm'}}"
+    roles = "{acme: {receive: customer == 'acme'}}"
     write_users(path, f"roles: {roles}\nusers: {{acme: {{role: acme, certificate: a}}}}")
     refused, partly, granted = (
         user("check", "acme", "--filter", text)
@@ -269,7 +269,6 @@ def test_check_explains_why_a_user_gets_no_alarms(path, monkeypatch, is_running)
     assert refused.stdout.startswith("no: ")
     for result in (refused, partly, granted):
         assert ("add customer to the condition's `per`" in result.stdout) == (result is not granted)
-    assert "warning: roles.leaky.receive grants ALL results of" in granted.stderr
 
 
 def test_a_change_names_the_conditions_that_it_stops(cluster: UserCluster) -> None:

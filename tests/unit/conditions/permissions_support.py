@@ -4,7 +4,7 @@ ROLES = {
     "operator": {"publish": "all", "receive": "all", "define": "all"},
     "three": {"receive": "district == 3", "publish": "district == 3", "define": "own", "limits": {"conditions": 2}},
     "four": {"receive": "district == 4", "define": "own"},
-    "public": {"receive": "district == 3 or condition == 'city'"},
+    "public": {"receive": "district == 3 or (condition == 'city' and exists condition_scope)"},
 }
 
 

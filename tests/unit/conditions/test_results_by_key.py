@@ -14,7 +14,8 @@ from cluster.rules.keys import key_values
 from cluster.rules.parser import parse_rule
 from cluster.testing import LocalCluster
 from cluster.users.document import Role, User, UsersDocument, encode
-from cluster.users.permission import Permission, role_warnings
+from cluster.users.permission import Permission
+from cluster.users.result_grants import grant_error
 from cluster.users.secrets import stored_secret
 from cluster.wire.content import take_content
 from cluster.wire.frames import Facts
@@ -104,7 +105,7 @@ async def test_a_chain_is_no_proof_and_the_remedy_in_the_warning_works(caplog):
         assert await valid(ana, "chain") == []
         assert "`per`" not in caplog.messages[-1]
         remedy = caplog.messages[-1].partition("receive: ")[2].removesuffix(".")
-        assert not role_warnings({"farmer": Role(receive=remedy)})
+        assert not grant_error(remedy)
         await cluster.change_users(users(remedy))
         assert temperatures(await valid(ana, "chain")) == [10]
         assert temperatures(await rest(await ana.subscribe("exists condition", initial="valid"))) == [10]
@@ -239,7 +240,7 @@ def test_a_granted_result_has_no_reading_behind_it_that_the_role_may_not_see():
 
 
 @pytest.mark.parametrize(
-    ("receive", "warns"),
+    ("receive", "is_refused"),
     [
         ("customer == 'acme' or condition == 'warm'", True),
         ("customer == 'acme' or condition starts_with 'w' and what == 'entered'", True),
@@ -247,12 +248,14 @@ def test_a_granted_result_has_no_reading_behind_it_that_the_role_may_not_see():
         ("customer == 'acme' and (missing condition or condition == 'warm')", False),
         ("customer == 'acme' or (condition == 'warm' and exists condition_scope)", False),
         ("customer == 'acme' or condition starts_with '{user}/'", False),
+        ("customer == 'acme' or (condition == 'rain' and missing condition_scope)", False),
+        ("customer == 'acme' or condition == '$clients'", False),
         ("condition == 'warm'", False),
         ("all", False),
     ],
 )
-def test_a_role_that_grants_a_condition_without_its_restriction_is_warned_about(receive, warns):
-    assert len(role_warnings({"r": Role(receive=receive, share_within="role")})) == warns
+def test_a_role_that_grants_a_condition_without_its_restriction_is_refused(receive, is_refused):
+    assert bool(grant_error(receive)) == is_refused
 
 
 @simulated

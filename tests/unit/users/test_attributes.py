@@ -7,8 +7,9 @@ from msgspec.msgpack import decode, encode
 
 from cluster.errors import ConfigError, NotPermittedError
 from cluster.testing import LocalCluster
+from cluster.testing.users import local_users
 from cluster.users.document import Role, users_from
-from cluster.users.permission import Permission, attribute_warnings, role_warnings
+from cluster.users.permission import Permission, attribute_warnings
 from tests.support.conversation import simulated
 from tests.support.rules.conditions import rest
 
@@ -56,10 +57,15 @@ def test_values_are_read_as_they_are_written():
             document(wrong)
 
 
-def test_a_role_that_gets_the_alarms_of_all_customers_is_reported():
+def test_a_role_that_gets_the_alarms_of_all_customers_is_refused():
     own = 'customer == "{user.customer}"'
-    assert role_warnings({"r": Role(receive=f'{own} or condition == "warm"')})
-    assert not role_warnings({"r": Role(receive=f'{own} or condition starts_with "{{user.customer}}/"')})
+
+    def load(receive):
+        return local_users({"roles": {"r": {"receive": receive}}, "users": {"ana": {"role": "r"}}})
+
+    with pytest.raises(ConfigError, match='receive: it would grant all results of "warm"'):
+        load(f'{own} or condition == "warm"')
+    assert load(f'{own} or condition starts_with "{{user.customer}}/"').roles
 
 
 @simulated

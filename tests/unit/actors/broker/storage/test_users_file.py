@@ -220,13 +220,13 @@ async def test_no_error_in_reading_ends_the_watch(path, monkeypatch):
 
 @conversation
 async def test_a_role_that_grants_too_much_is_reported_once_and_holds(path):
-    text = text_with("anna").replace("receive: all", "receive: a == 1 or condition == 'warm'")
+    text = text_with("anna").replace("receive: all", """receive: 'topic starts_with "{user}/"', carry: true""")
     write_users(path, text)
     cluster, said = started(), []
     file = UsersFile(settings(path), said.append)
     for _ in range(2):
         await file.begin(cluster.admin, 30)
-    assert ["grants ALL results" in line for line in said] == [True]
+    assert ["lets each gateway" in line for line in said] == [True]
     assert (cluster.users, cluster.failed) == ({"anna"}, "")
 
 
