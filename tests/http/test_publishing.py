@@ -227,8 +227,8 @@ async def test_lists_give_the_same_attributes_on_every_route(tmp_path):
 async def test_a_payload_rule_splits_messages_and_uplinks(tmp_path):
     set_users(tmp_path, ROLES | {"network": {"publish": "temp < 50"}})
     rules = [
-        {"topic": "log/{site}", "root": "rows", "split": True},
-        {"preset": "chirpstack", "root": "object.log", "split": True},
+        {"topic": "log/{site}", "root": "rows"},
+        {"preset": "chirpstack", "root": "object.log"},
     ]
     async with api_of(tmp_path, mqtt={"payloads": rules}) as api, api.connect("boss") as boss:
         stream = await boss.subscribe()
@@ -240,8 +240,9 @@ async def test_a_payload_rule_splits_messages_and_uplinks(tmp_path):
         assert await api.post("chirpstack", CHIRPSTACK | {"object": {"log": rows}}, user="network") == {"published": 2}
         for row, found in zip(rows, await received(stream, 2), strict=True):
             assert found.items() >= (row | {"station": "cellar"}).items()
-        assert "1,000 readings" in (await api.post("topics/log/a", {"rows": rows * 501}, 413, user="boss"))["error"]
-        assert "`split: true`" in (await api.post("topics/other", rows, user="boss"))["warning"]
+        assert await api.post("topics/other", rows, user="boss") == {"published": 2}
+        whole = await api.post("topics/log/a", {"rows": rows * 501}, user="boss")
+        assert (whole["published"], "delivered whole" in whole["warning"]) == (1, True)
 
 
 @pytest.mark.full
@@ -250,7 +251,7 @@ async def test_mqtt_subscribers_get_a_posted_split_message_as_they_get_one_from_
     set_users(tmp_path, ROLES | {"cool": {"publish": "temp < 500", "receive": "temp < 50"}})
     bodies = [json.dumps([{"temp": one, "at": "hall " * 20} for one in range(49, 49 + count)]) for count in (2, 400)]
     async with (
-        api_of(tmp_path, mqtt={"payloads": [{"topic": "log/#", "split": True}]}) as api,
+        api_of(tmp_path) as api,
         AsyncExitStack() as stack,
     ):
 

@@ -162,7 +162,7 @@ def payload_rules(rng):
         {"topic": "rooms/{room}/#"},
         *({"topic": f"{start}/#"} for start in ("batch", "msgpack", "senml", "influx", "ultralight", "patient")),
     ]
-    return [rule | {"split": rng.random() < 0.5} for rule in rules]
+    return [rule if rng.random() < 0.5 else rule | {"split": False} for rule in rules]
 
 
 def privacy_rules(rng):

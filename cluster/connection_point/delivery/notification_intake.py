@@ -157,7 +157,11 @@ class NotificationIntake:
                 unstored += runs
             if session.subscriptions.replays:
                 for_replays = chunk if summaries is None else summaries.addressed(session, chunk)
-                self._replays.collect(session, for_replays, message.written)
+                parts = [for_replays]
+                if splits is not None and is_mqtt_subscriber(self._table, session):
+                    parts = splits.restored_for_replays(session, for_replays)
+                for part in parts:
+                    self._replays.collect(session, part, message.written)
             repeated_splits: Collection[int | None] = ()
             if (
                 duplicates

@@ -7,7 +7,7 @@ The readings form one `Run` of consecutive sequence numbers, and therefore arriv
 replaced before they are queued, so QoS 1 and 2 need no special case. `message` is an index into `Deliver.splits`.
 
 The readings stay separate for an SDK client, for a user who may not receive all of them, and for a subscription with a
-rule or with `since`.
+rule. The matched output stores only the readings, so a subscription with `since` gets the original only while live.
 """
 
 from collections import Counter
@@ -24,7 +24,7 @@ from cluster.helpers import fast_paths
 from cluster.language import decode_normal, normal_matches
 from cluster.messages import Run
 from cluster.mqtt.subscribing import carried_text
-from cluster.wire.columns import UINT32, UINT64, cut, pack, unpack
+from cluster.wire.columns import UINT32, UINT64, cut, pack, u32, unpack
 from cluster.wire.split import readings_in
 
 
@@ -99,6 +99,18 @@ class SplitMessages:
                 original = self._original(session, message, matched, readings[-1].run, readings[-1].sequence)
             outgoing += readings if original is None else [original]
         return _chunk_of(chunk, outgoing)
+
+    def restored_for_replays(self, session: Session, chunk: Chunk) -> list[Chunk]:
+        """Return the live notifications of each subscription with `since`, restored unless it has a rule.
+
+        Each is restored separately. Its original then has the sequence of the last reading that this subscription
+        matches, and so counts as a duplicate if the subscription has read those readings from the output.
+        """
+        numbers, parts = u32(chunk.numbers), []
+        for number in session.subscriptions.replays:
+            if len(own := chunk.with_hits(numbers == number)):
+                parts.append(own if number in session.rule_subscriptions else self.restored(session, own))
+        return parts
 
     def _original(self, session: Session, message: int, numbers: bytes, run: int, sequence: int) -> _Row | None:
         """Return the notification that replaces a message's readings, or None if they must stay separate.

@@ -8,7 +8,6 @@ from actors.services.links.running import LinkSettings, running_link
 from cluster import connect
 from cluster.links.directions import LinkOptions
 from cluster.payloads.reader import PayloadReader
-from cluster.payloads.rules import PayloadRule
 from cluster.uplink.settings import BrokerSettings
 from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.brokers.links import linked, publish, replayed, retained_at
@@ -18,7 +17,7 @@ from tests.support.mqtt.device import Device
 from tests.support.waiting import take, until
 
 LINES = b"air,truck=a temp=1,driver=7\nair,truck=b temp=2,driver=8\nair,truck=c temp=3,driver=9"
-RULE = {"topic": "log/#", "format": "influx", "split": True}
+RULE = {"topic": "log/#", "format": "influx"}
 
 
 @pytest.mark.full
@@ -64,7 +63,7 @@ async def test_a_link_from_an_mqtt_broker_splits_its_messages(tmp_path):
         connect(city.url) as ana,
     ):
         ends = BrokerSettings(f"mqtt://127.0.0.1:{other.mqtt_port}"), BrokerSettings(city.url)
-        options, payloads = LinkOptions(topics=["log/#"], mqtt_version=4), PayloadReader((PayloadRule(**RULE),))
+        options, payloads = LinkOptions(topics=["log/#"], mqtt_version=4), PayloadReader()
         truck, arrivals = await Device().connect(other.mqtt_port), await ana.subscribe("exists temp")
         await publish(truck, "log/a", LINES, retain=True)
         settings = LinkSettings(*ends, options, payloads=payloads, directory=tmp_path / "link")

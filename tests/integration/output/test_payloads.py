@@ -8,11 +8,16 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
+from actors.services.web.console.devices import scanning
+from actors.services.web.console.devices.directory import Directory
 from cluster import connect
+from cluster.config import config_from
 from cluster.output import adopting
 from cluster.output.disk import LocalDisk
 from cluster.output.reader import open_log
 from cluster.output.tidying import TidySettings
+from cluster.users.document import Role
+from cluster.users.permission import Permission
 from cluster.wire.content import Content
 from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.conversation import conversation
@@ -97,10 +102,43 @@ async def test_a_replay_and_a_sink_that_reads_it_get_the_original_bytes(tmp_path
 
 @pytest.mark.full
 @conversation
+async def test_an_mqtt_subscriber_with_since_gets_the_original_of_a_split_message_once_it_is_live(tmp_path):
+    stored, live = b"m n=1\nm n=2", b"m n=3\nm n=4"
+    async with edge_broker(tmp_path, output=OUTPUT) as broker, aiomqtt.Client("127.0.0.1", broker.mqtt_port) as device:
+
+        async def received(count):
+            return [(await anext(device.messages)).payload for _ in range(count)]
+
+        await device.publish("t", stored, qos=1)
+        await device.subscribe("where/true since 1h/t", qos=1)
+        assert [json.loads(one)["n"] for one in await received(2)] == [1, 2]
+        for payload in (live, b"end"):
+            await device.publish("t", payload, qos=1)
+        assert await received(2) == [live, b"end"]
+
+
+@pytest.mark.full
+@conversation
+async def test_a_replay_of_a_whole_message_reaches_only_a_role_that_permits_all_of_it(tmp_path):
+    write_users(tmp_path, ana={"publish": "all", "receive": "id == 'a'", "past": "all"})
+    mixed, own = (json.dumps([{"id": first, "n": 1}, {"id": "a", "n": 2}]).encode() for first in "ba")
+    async with edge_broker(tmp_path, output=OUTPUT, mqtt={"payloads": [{"topic": "t", "split": False}]}) as broker:
+        async with aiomqtt.Client("127.0.0.1", broker.mqtt_port, username="ana", password="ana") as device:
+            for payload in (mixed, own):
+                await device.publish("t", payload, qos=1)
+        async with connect(broker.url, user="ana", password="ana") as client:
+            assert [one.content async for one in await client.subscribe("true", since="1h", before="now")] == [own]
+    log = open_log(tmp_path / "output")
+    [slot] = log.slots()
+    permitted = Directory(config_from({}), Permission("ana", "ana", Role(receive="id == 'a'")), None, None).permitted
+    assert sum(map(len, scanning.readings_in(log, slot, range(2), permitted, ["id"]))) == 1, "the console's rows"
+
+
+@pytest.mark.full
+@conversation
 async def test_a_replay_of_a_split_message_gives_a_role_only_its_readings(tmp_path):
     write_users(tmp_path, ana={"publish": "all", "receive": "id == 'a'", "past": "all"})
-    mqtt = {"payloads": [{"topic": "t", "split": True}]}
-    async with edge_broker(tmp_path, output=OUTPUT, mqtt=mqtt) as broker:
+    async with edge_broker(tmp_path, output=OUTPUT) as broker:
         port = int(broker.mqtt_addresses[0].rpartition(":")[2])
         async with aiomqtt.Client("127.0.0.1", port, username="ana", password="ana") as device:
             await device.publish("t", b'[{"id": "b", "n": 1}, {"id": "a", "n": 2}]', qos=1)

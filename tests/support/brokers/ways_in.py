@@ -18,7 +18,7 @@ from tests.support.mqtt.device import Device
 from tests.support.waiting import until
 
 TRUCKS = "abc"
-RULES = [{"topic": "batch/#", "split": True}, {"preset": "chirpstack", "root": "object.log", "split": True}]
+RULES = [{"preset": "chirpstack", "root": "object.log"}]
 SECTIONS = {"mqtt": {"payloads": RULES}, "output": {"path": "output", "all": True, "payloads": True}}
 """The configuration that the receiving broker needs."""
 WAYS = (

@@ -27,6 +27,7 @@ from cluster.config import Config
 from cluster.connection_point.mqtt.payload_rules import topic_reader
 from cluster.errors import KittiwakeError
 from cluster.helpers.files import exists
+from cluster.language.mixed import certain_form
 from cluster.language.normal import Value
 from cluster.messages.conditions import RetiredDevice
 from cluster.payloads.device_messages import READING, device_name
@@ -77,7 +78,7 @@ class Directory:
         writer: Executor,
         retired: Callable[[], Awaitable[list[RetiredDevice]]],
     ) -> None:
-        self.permitted = permission.receive_form
+        self.permitted = certain_form(permission.receive_form)
         self.clock_s = 0.0
         """The time up to which the index has every reading. A late index must not make devices look silent."""
         self.is_filling = True

@@ -208,7 +208,7 @@ def test_check_shows_what_would_leave():
 
 def test_check_shows_each_reading_of_a_split_message(tmp_path):
     path = tmp_path / "edge.yaml"
-    path.write_text('mqtt: {payloads: [{topic: "#", split: true}]}\n')
+    path.write_text("mqtt: {}\n")
     lines = invoke("check", str(path), '[{"n": 1}, {"n": 2}]', "--topic", "t").stdout.splitlines()
     assert [json.loads(line)["attributes"]["n"] for line in lines] == [1, 2]
 
