@@ -79,10 +79,14 @@ class Leases:
 
     def answer_probe(self) -> None:
         """Show a starting cluster that this one runs, if it has asked."""
-        if self._disk.size(probe := f"{self._folder}/{_PROBE}") >= 0:
-            self._renewed_s = -math.inf
-            self.renew()
-            self._disk.remove(probe)
+        try:
+            # Not `size`: on S3, that follows its request for a missing object with a listing, which costs far more.
+            self._disk.read(probe := f"{self._folder}/{_PROBE}")
+        except FileNotFoundError:
+            return
+        self._renewed_s = -math.inf
+        self.renew()
+        self._disk.remove(probe)
 
     def probe(self) -> str | None:
         """Return the machine of another cluster that is running. Takes PROBE_S if one with a lease has stopped."""

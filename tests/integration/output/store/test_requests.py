@@ -13,12 +13,14 @@ from cluster.config import Config, OutputSettings, StoreSettings
 from cluster.connection_point.past.cuts import CutRequests
 from cluster.output.disk import open_disk
 from cluster.output.errors import ObjectStorageError
-from cluster.output.manifest import Claim
+from cluster.output.leases import Leases
+from cluster.output.manifest import FOLDER, Claim
 from cluster.output.slot_log import SlotLog
 from cluster.output.tidying import FULL_SWEEP_S, SWEEP_S, Tidying, TidySettings
 from tests.integration.output.store.quiet_cluster import run_quietly
 from tests.support.mqtt.site import Site
 from tests.support.output.commands import row
+from tests.support.output.s3 import read_only_bucket
 from tests.support.output.written_rows import write_rows
 
 REQUESTS = {"upload": ["PUT"], "read": ["HEAD", "GET"], "remove": ["HEAD", "DELETE", "PUT"], "size": ["HEAD"]}
@@ -110,3 +112,9 @@ def test_a_live_subscription_with_since_does_not_end_segments_early(settings, ex
     monkeypatch.setattr(CutRequests, "begin", lambda self, **named: (cuts.append(1), begin(self, **named)))
     site.wait(65)
     assert len(cuts) == expected
+
+
+def test_looking_for_a_probe_costs_one_cheap_request(monkeypatch):
+    with read_only_bucket(monkeypatch) as (endpoint, kinds):
+        Leases(open_disk(f"s3://city/matched?endpoint_override={endpoint}"), FOLDER, "key", {}).answer_probe()
+    assert kinds == ["HEAD"]
