@@ -30,6 +30,8 @@ THREADS = 8
 """The most checks of servers that wait in one process. A commit at a former primary never returns."""
 GREETING = bytes(16_384)
 """Longer than a packet, so that a path which drops only large packets fails the check."""
+CHECK_OBJECT = "_path-check"
+"""The object in the matched output that each check overwrites. Readers ignore names that begin with `_`."""
 
 log = logging.getLogger("kittiwake")
 
@@ -88,9 +90,10 @@ def _use_service(config: Config, service: str) -> None:
             postgres.run(("UPDATE format SET version = version RETURNING %s::bytea", (GREETING,)))
     elif config.output.is_remote:
         from actors.broker.storage.output_storage import output_places
-        from cluster.output.manifest import STORE_MARKER
 
-        output_places(config)[0].size(STORE_MARKER)
+        # A write, because a machine's keys, or a proxy on its path, may allow only reads.
+        with contextlib.closing(output_places(config)[0].create(CHECK_OBJECT)) as file:
+            file.write(GREETING)
     else:
         raise KittiwakeError("the output is a local folder")
 

@@ -12,6 +12,7 @@ from tests.integration.actors.broker.storage.contract.conftest import configured
 from tests.support.brokers.shells import LOOPBACK
 from tests.support.conversation import conversation
 from tests.support.lanes import OTHER_MACHINE, new_files
+from tests.support.output.s3 import read_only_bucket
 
 HERE = RaySettings(lane_host=LOOPBACK)
 
@@ -57,3 +58,11 @@ async def test_the_object_storage_check_fails_without_an_answer_and_for_a_local_
         closed.bind((LOOPBACK, 0))
         assert await check(path=path, endpoint=f"http://{LOOPBACK}:{closed.getsockname()[1]}")
     assert await check(path=str(tmp_path / "matched")) == "the output is a local folder"
+
+
+@conversation
+async def test_the_object_storage_check_fails_on_a_machine_that_can_only_read(tmp_path, monkeypatch):
+    with read_only_bucket(monkeypatch) as (endpoint, _):
+        output = OutputSettings(path="s3://city/checked", endpoint=endpoint)
+        config = Config(output=output, ray=HERE, data_directory=str(tmp_path))
+        assert "s3://city/checked" in await PathChecker(config).check_service(OBJECTS)
