@@ -49,6 +49,7 @@ data:
 
     # output:                                 # the head and the workers need the S3 credentials
     #   path: s3://city/matched
+    #   retention_age_s: 7d
   autoscaler.yaml: |
     apiVersion: kittiwake/v1
     kind: ScalingPolicy
