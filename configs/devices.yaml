@@ -1,6 +1,6 @@
 # A broker for common devices: presets name each reading's station, time and position.
 # Keep the entries that you need. The first entry whose topic matches applies; see docs/reference/payloads.md.
-output: {path: output, all: true, retention_age_s: 604800, budget_bytes: 8589934592}
+output: {path: output, all: true, retention_age_s: 604800, retention_bytes: 8589934592}
 mqtt:
   payloads:
     - preset: the-things-stack

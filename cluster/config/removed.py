@@ -17,6 +17,7 @@ class RemovedSetting(NamedTuple):
 
 
 REMOVED = (
+    RemovedSetting("output", "budget_bytes", "write retention_bytes instead"),
     RemovedSetting("processes", "follows", "delete it; busy_cores is always compared with the load"),
     RemovedSetting("rebalancing", "follow_keys", "delete it; it had no effect"),
     RemovedSetting("forecast", "raise_only", "delete it; a forecast never lowers a size"),

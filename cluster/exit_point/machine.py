@@ -91,6 +91,7 @@ from cluster.messages import (
     SealOutput,
     Send,
     Settled,
+    SpareOutput,
     Stored,
     StreamEnd,
     SyncClock,
@@ -194,11 +195,17 @@ class ExitPoint:
                 self._view = view_of(message)
                 self._oldest_epoch = epoch
                 self._adopt_orphaned_logs(self._view)
-            case NameClients(names, ended, queues):
-                if self._written is not None and queues is not None:
+                self._spare_backlogs()
+            case NameClients(names, ended, queues, backlogs) if self._written is not None:
+                if queues is not None:
                     self._written.set_queues(peer.slot, queues)
-                elif self._written is not None:
+                elif backlogs is not None:
+                    self._written.backlogs_at[peer.slot] = backlogs
+                    self._spare_backlogs()
+                else:
                     self._out.append(NameOutputClients(names, ended))
+            case NameClients():
+                pass
             case PublishersFinished():
                 self._discard_publishers(message)
             case Cut():
@@ -571,6 +578,13 @@ class ExitPoint:
             assert self._view is not None, "a recovery without a view"
             self._rebuild_epoch = epoch
             self._out.append(ReadOutput(epoch, tuple(self._view.exit_points)))
+
+    def _spare_backlogs(self) -> None:
+        """Pass the sinks' positions to the writer, once every connection point has reported those of its own."""
+        if self._written is not None and self._view is not None:
+            reported, slots = self._written.backlogs_at, self._view.connection_points
+            if all(slot in reported for slot in slots):
+                self._out.append(SpareOutput(tuple(one for slot in slots for one in reported[slot])))
 
     def _adopt_orphaned_logs(self, view: View) -> None:
         """Take over and commit the on-disk logs of removed exit points, if this one has the lowest slot."""

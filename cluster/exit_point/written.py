@@ -24,7 +24,17 @@ from operator import attrgetter
 from cluster.exit_point.handover import Publisher, PublisherKey, Waiting
 from cluster.exit_point.marks import Key, WrittenMarks
 from cluster.exit_point.matched import HitColumns, hits_of, matched_places
-from cluster.messages import DISK_FULL, AppendOutput, DiscardOutputMarks, NotStored, OutputState, Result, Run, Stored
+from cluster.messages import (
+    DISK_FULL,
+    AppendOutput,
+    DiscardOutputMarks,
+    NotStored,
+    Offsets,
+    OutputState,
+    Result,
+    Run,
+    Stored,
+)
 from cluster.messages.matched import Matched, MatchedRun
 
 _key_of = attrgetter("publisher", "instance")
@@ -44,11 +54,14 @@ class Written:
         self._awaiting_space: deque[tuple[int, Waiting, list[int]]] = deque()  # owed rows; apart, so failures skip them
         self._queues_at: dict[int, frozenset[int]] = {}  # by connection point; see `set_queues`
         self._queues: frozenset[int] = frozenset()  # the union of those
+        self.backlogs_at: dict[int, tuple[Offsets, ...]] = {}  # by connection point; see `NameClients.backlogs`
         self.counters = dict.fromkeys(("output_appended", "output_lost", "output_overloaded"), 0)
 
     def gauges(self, unstored_readings: int) -> dict[str, int]:
         state = self.state
         return self.counters | {
+            "output_space_bytes": state.space_bytes,
+            "output_stored_bytes": state.stored_bytes,
             DISK_FULL: int(bool(self._awaiting_space)),
             "output_unstored_runs": len(self._awaiting_sync) + len(self._awaiting_space) + unstored_readings,
             "output_rows": state.rows,

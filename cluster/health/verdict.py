@@ -431,7 +431,7 @@ def warnings_in(status: Mapping[str, Any]) -> list[Fault]:
     if "warnings" in status:
         return msgspec.convert(status["warnings"], list[Fault])
     limits = limit_findings(status, are_faults=False)
-    others = _skip_warnings(status) + _sink_warnings(status) + _retention_warnings(status)
+    others = _skip_warnings(status) + _sink_warnings(status) + _retention_warnings(status) + _space_warnings(status)
     return file_warnings(status) + store_warnings(status) + limits + others
 
 
@@ -449,6 +449,23 @@ def _retention_warnings(status: Mapping[str, Any]) -> list[Fault]:
         advice = "the log names its machine and the file that ends this; give a second cluster another output.path"
         warnings.append(Fault("broker", "output", "problem", text, advice))
     return warnings
+
+
+def _space_warnings(status: Mapping[str, Any]) -> list[Fault]:
+    """Return a warning once the matched output has taken most of the disk space that it may use."""
+    counters = (row.get("counters", {}) for row in status.get("members", []))
+    logs = [one for one in counters if one.get("output_space_bytes", -1) >= 0]
+    if not logs:
+        return []
+    stored, left = sum(one["output_stored_bytes"] for one in logs), min(one["output_space_bytes"] for one in logs)
+    if 100 * stored < NEAR_PERCENT * (stored + left):
+        return []
+    text = (
+        f"the matched output has {size_text(stored)}, and {size_text(left)} of disk space left; beyond that, it "
+        "deletes its oldest rows early if it has a retention, and otherwise stops storing new ones"
+    )
+    advice = "enlarge the disk, or set a lower output.retention_age_s or output.retention_bytes"
+    return [Fault("broker", "output", "problem", text, advice)]
 
 
 def store_warnings(status: Mapping[str, Any]) -> list[Fault]:

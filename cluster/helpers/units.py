@@ -43,6 +43,13 @@ _BY_WORD: Final = {
 }
 
 
+def ambiguity_of(name: str, value: object) -> str | None:
+    """Return the error for a retention such as `6m`. That is six minutes, but whoever means months loses data."""
+    if name == "retention_age_s" and (found := re.fullmatch(r"(\d{1,9})\s*m", str(value).strip(), re.ASCII)):
+        return f"write {30 * int(found[1])}d for months, or {60 * int(found[1])}s for minutes"
+    return None
+
+
 def unit_of(name: str, *, is_fraction: bool = False) -> Unit | None:
     """Return the unit of the numeric setting with this name. `is_fraction` says that its upper bound is 1."""
     words = reversed(name.removesuffix("_per_s").split("_"))  # a rate is not a duration

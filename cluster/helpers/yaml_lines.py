@@ -20,7 +20,7 @@ import yaml
 
 from cluster.errors import ConfigError
 from cluster.helpers.text_files import decode_text
-from cluster.helpers.units import unit_of
+from cluster.helpers.units import ambiguity_of, unit_of
 
 Path = tuple[str | int, ...]
 FILE_BYTES: Final = 1 << 18
@@ -163,6 +163,8 @@ def tidied(text: str) -> str:
 def _in_unit(key: str, value: Any) -> Any:
     """Convert a duration such as `90s` or `1:30` to the unit in the key's suffix. Return other values unchanged."""
     if not isinstance(value, str) or not (key.endswith(("_s", "_ms")) or key == "horizon"):
+        return value
+    if ambiguity_of(key, value):  # the reader of the settings reports it
         return value
     amount = None if key.endswith("_per_s") or not (unit := unit_of(key)) else unit.read(value)
     return value if amount is None else amount

@@ -185,6 +185,7 @@ from cluster.messages.instructions import Send as Send
 from cluster.messages.instructions import SendClient as SendClient
 from cluster.messages.instructions import SendClients as SendClients
 from cluster.messages.instructions import ServeClients as ServeClients
+from cluster.messages.instructions import SpareOutput as SpareOutput
 from cluster.messages.instructions import Spawn as Spawn
 from cluster.messages.instructions import Stop as Stop
 from cluster.messages.instructions import Store as Store

@@ -255,6 +255,10 @@ class OutputState(NamedTuple):
     stale_epoch: int = 0  # see `ReleaseClock.stale_epoch`
     held_bytes: int = 0
     """The size of the expired segments that another cluster's retention keeps."""
+    stored_bytes: int = 0
+    """The size of the log's segments and write-ahead files."""
+    space_bytes: int = -1
+    """How much the log can grow before its disk is short of space, or -1 if it is not on a local disk."""
 
 
 class OutputSealed(NamedTuple):

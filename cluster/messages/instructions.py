@@ -230,6 +230,13 @@ class NameOutputClients(NamedTuple):
     ended: list[int]
 
 
+class SpareOutput(NamedTuple):
+    """Keep the rows that sinks have yet to read, even if the disk is short of space."""
+
+    backlogs: tuple[Offsets, ...]
+    """The position of each sink that is behind."""
+
+
 class DiscardOutputMarks(NamedTuple):
     """Delete the matched output's deduplication state for (publisher, instance) pairs that will never retransmit."""
 
@@ -327,6 +334,7 @@ Instruction = (
     | Store
     | AppendOutput
     | NameOutputClients
+    | SpareOutput
     | DiscardOutputMarks
     | ReadOutput
     | SealOutput

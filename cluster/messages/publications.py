@@ -187,6 +187,8 @@ class NameClients(Message, frozen=True, array_like=True, tag=11, gc=False):
     """Keys of the clients whose sessions have ended. Output rows for them may still be in flight."""
     queues: frozenset[int] | None = None
     """The ids of all of the sender's durable subscriptions with `since`, or None if they have not changed."""
+    backlogs: tuple[dict[int, int], ...] | None = None
+    """The offsets from which the sender's sinks have yet to read the output, or None if they have not changed."""
 
 
 class PublishersFinished(Message, frozen=True, array_like=True, tag=12, gc=False):

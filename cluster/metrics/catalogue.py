@@ -636,6 +636,8 @@ OUTPUT = (
     _gauge(
         "output_pending_bytes", EXIT_POINT, "Size of the output's write-ahead log, which `output.backlog_bytes` limits."
     ),
+    _gauge("output_stored_bytes", EXIT_POINT, "Size of the output's segments and write-ahead log."),
+    _gauge("output_space_bytes", EXIT_POINT, "Disk space into which the output can grow; -1 if it is not local."),
     _gauge("output_held_bytes", EXIT_POINT, "Size of the expired segments that another cluster's retention keeps."),
     _gauge("output_pending_rows", EXIT_POINT, "Rows submitted to the output and not yet committed."),
 )

@@ -2,7 +2,7 @@
 
     merge    adjacent small segments of one day, once there are 16 or their total is no longer small
     split    an old segment whose decoded rows would take too much memory
-    expire   the oldest segments, while they are older than `age_s` or the total size exceeds `bytes` or the budget
+    expire   the oldest segments, while they are older than `age_s` or the total size exceeds `bytes`
 
 Replaced files stay for a grace period, for readers with an older manifest, or until the writer stops. A segment is
 small only if its file size, row count and decoded size all are. Rows are copied one batch at a time. Unreadable
@@ -11,7 +11,7 @@ segments are skipped and reported.
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -36,7 +36,6 @@ FULL_SWEEP_S, RECENT_DAYS = 86_400.0, 2
 """Interval between searches of all days. The others search the newest days, because each day costs a request."""
 SPAN_SHARE = 0.25
 """The part of the retention age that a merged segment may span, because its rows expire only with the newest one."""
-RECENT_S = 3600
 SPLIT_AT = 4
 """A segment is split if its decoded size exceeds this multiple of `TidySettings.memory_bytes`."""
 
@@ -54,19 +53,22 @@ class TidySettings:
     """Segments are merged until their decoded size reaches this."""
     rows: int = 1 << 20
     """Segments are merged until their row count reaches this."""
-    budget_bytes: int | None = None
-    """Like `bytes`, but it never deletes a segment with rows that a release without this limit has written."""
-    hold_s: float = 0
-    """For this long after the writer's first step, nothing expires from a log whose oldest segment is not recent."""
     leases: Leases | None = None
     """The retention of other clusters that write to this log."""
 
-    def expired(self, manifest: Manifest, now_s: float, also: Callable[[Segment, int], bool]) -> Iterator[Segment]:
-        """Yield the segments that retention deletes. `also` is a further test, given the log's remaining bytes."""
+    @property
+    def has_retention(self) -> bool:
+        return self.age_s is not None or self.bytes is not None
+
+    def expired(self, manifest: Manifest, now_s: float, also: Container[str] = ()) -> Iterator[Segment]:
+        """Yield the segments that retention deletes. `also` has the paths of the oldest that go within the limits."""
         total = sum(one.bytes for one in manifest.segments.values())
         for one in sorted(manifest.segments.values(), key=lambda one: (one.first, one.path)):
-            old = self.age_s is not None and one.time_last_us < (now_s - self.age_s) * 1e6
-            if not (old or (self.bytes is not None and total > self.bytes) or also(one, total)):
+            is_old = self.age_s is not None and one.time_last_us < (now_s - self.age_s) * 1e6
+            # The rows of a release whose default had no size limit wait for their age, so an upgrade deletes nothing.
+            awaits_age = self.age_s is not None and one.first < (manifest.inherited or 0)
+            is_excess = self.bytes is not None and total > self.bytes and not awaits_age
+            if not (is_old or is_excess or one.path in also):
                 return
             yield one
             total -= one.bytes
@@ -82,15 +84,8 @@ class TidySettings:
 
 
 def _expired_by(limits: dict[str, float], manifest: Manifest, now_s: float) -> list[Segment]:
-    def exceeds_budget(oldest: Segment, total: int) -> bool:
-        return total > limits.get("budget_bytes", total) and not _is_inherited(oldest, manifest)
-
     settings = TidySettings(age_s=limits.get("retention_age_s"), bytes=limits.get("retention_bytes"))
-    return list(settings.expired(manifest, now_s, exceeds_budget))
-
-
-def _is_inherited(segment: Segment, manifest: Manifest) -> bool:
-    return segment.first < (manifest.inherited or 0)
+    return list(settings.expired(manifest, now_s))
 
 
 class _UnreadableError(Exception):
@@ -112,19 +107,16 @@ class Tidying:
         self.merged = 0
         self.skipped: dict[str, str] = {}
         """The reason why each skipped segment could not be merged, by path."""
-        self.budget_notice = ""
-        """What the budget did when it was last exceeded, for the operator."""
         self.first_expired: list[Segment] = []
         """What this writer's retention deleted the first time, for the operator."""
         self.held_bytes, self.held_reason = 0, ""
         """The size of the expired segments that stay for another cluster, and the explanation for the operator."""
-        self._held_until_s: float | None = None
 
-    def step(self, now_s: float, *, everything: bool = False) -> bool:
+    def step(self, now_s: float, *, everything: bool = False, spare_bytes: float = math.inf) -> bool:
         """Run one compaction or retention task, and return False if none was due.
 
-        `now_s` is the Unix time. With `everything`, any two adjacent small segments are merged. Read errors are
-        recorded in `skipped`; write errors raise OSError or FencedError.
+        `now_s` is the Unix time. With `everything`, any two adjacent small segments are merged. A merge writes at
+        most `spare_bytes`. Read errors are recorded in `skipped`; write errors raise OSError or FencedError.
         """
         self._log.publish()  # readers must learn that a file is replaced before the file is deleted
         self._unlink(now_s)
@@ -134,7 +126,8 @@ class Tidying:
             self._swept_s = now_s
             if is_full_sweep:
                 self._fully_swept_s = now_s
-        worked = self._expire(now_s) or self._measure_one() or self._merge(now_s, 2 if everything else MERGE_COUNT)
+        count_min = 2 if everything else MERGE_COUNT
+        worked = self._expire(now_s) or self._measure_one() or self._merge(now_s, count_min, spare_bytes)
         self._log.publish()
         return worked
 
@@ -158,11 +151,14 @@ class Tidying:
                     self._log.disk.remove(path)
             self._deletions = deque((due_s, path) for due_s, path in self._deletions if path in listed)
 
-    def free(self, now_s: float) -> bool:
-        """Delete replaced and expired files at once, on a full disk. Return whether there were any. Raises OSError."""
+    def free(self, now_s: float, also: Container[str] = ()) -> bool:
+        """Delete replaced and expired files at once, because the disk is short of space. Raises OSError.
+
+        Returns whether there were any. `also` has the paths of the oldest segments, which expire early.
+        """
         pending_before = self.pending_deletions
         self.finish()
-        return self._expire(now_s, is_disk_full=True) or self.pending_deletions < pending_before
+        return self._expire(now_s, also, is_disk_full=True) or self.pending_deletions < pending_before
 
     @property
     def pending_deletions(self) -> int:
@@ -197,15 +193,12 @@ class Tidying:
             ours = [path for path, one in parsed.items() if one and one.slot == slot and one.term <= term]
             self._delete_later([path for path in ours if path not in known], now_s)
 
-    def _expire(self, now_s: float, *, is_disk_full: bool = False) -> bool:
+    def _expire(self, now_s: float, also: Container[str] = (), *, is_disk_full: bool = False) -> bool:
         manifest = self._log.manifest
-        due = list(self._settings.expired(manifest, now_s, self._exceeds_budget))
+        due = list(self._settings.expired(manifest, now_s, also))
         expired, self.held_reason = self._settings.agreed(manifest, now_s, due)
         self.held_bytes = sum(one.bytes for one in due[len(expired) :])
-        if self._held_until_s is None:
-            self._held_until_s = now_s + self._settings.hold_s
-        is_held = self._settings.hold_s and now_s < self._held_until_s and not is_disk_full
-        if not expired or (is_held and expired[0].time_last_us < (now_s - RECENT_S) * 1e6):
+        if not expired:
             return False
         first = max(manifest.first, *(one.last + 1 for one in expired))
         paths = [one.path for one in expired]
@@ -216,19 +209,6 @@ class Tidying:
         self.first_expired = self.first_expired or expired
         self._delete_later(paths, now_s)
         return True
-
-    def _exceeds_budget(self, oldest: Segment, total: int) -> bool:
-        """Return whether the budget deletes the oldest segment of a log that has `total` bytes."""
-        budget = self._settings.budget_bytes
-        if budget is None or total <= budget:
-            return False
-        is_inherited = _is_inherited(oldest, self._log.manifest)
-        self.budget_notice = f"the log has reached output.budget_bytes ({budget / 2**30:.3g} GiB); " + (
-            "it keeps growing until the rows from before the upgrade expire; output.retention_bytes would delete them"
-            if is_inherited
-            else "its oldest rows are deleted before they expire"
-        )
-        return not is_inherited
 
     def _measure_one(self) -> bool:
         """Measure the decoded size of one large segment that has no memory statistics in the manifest."""
@@ -248,9 +228,9 @@ class Tidying:
         self._commit("count", [measured], [one])
         return True
 
-    def _merge(self, now_s: float, count_min: int) -> bool:
-        group = self._next_group(count_min)
-        if not group:
+    def _merge(self, now_s: float, count_min: int, spare_bytes: float) -> bool:
+        group = self._next_group(count_min, min(self._settings.to_bytes, spare_bytes))
+        if not group or sum(one.bytes for one in group) > spare_bytes:
             return False
         added: list[Segment] = []
         try:
@@ -291,7 +271,7 @@ class Tidying:
             except (OutputError, OSError, MemoryError) as error:
                 raise _UnreadableError(one, _reason(error)) from error
 
-    def _next_group(self, count_min: int) -> list[Segment]:
+    def _next_group(self, count_min: int, to_bytes: float) -> list[Segment]:
         """Return the next segments to merge, a single segment to split, or an empty list."""
         settings = self._settings
         span_us = math.inf if settings.age_s is None else settings.age_s * 1e6 * SPAN_SHARE
@@ -306,7 +286,7 @@ class Tidying:
             for one in segments:
                 is_small = one.path not in self.skipped and _Size.of(one).is_small(settings)
                 exceeds_span = bool(group) and one.time_last_us - group[0].time_first_us > span_us
-                if not is_small or exceeds_span or size.bytes + one.bytes > settings.to_bytes:  # it ends the group
+                if not is_small or exceeds_span or size.bytes + one.bytes > to_bytes:  # it ends the group
                     if len(group) >= count_min:
                         return group
                     group, size = [], _Size(0, 0, 0)

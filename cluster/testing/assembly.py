@@ -61,6 +61,7 @@ from cluster.messages import (
     SendClient,
     SendClients,
     ServeClients,
+    SpareOutput,
     Spawn,
     Status,
     StatusRequest,
@@ -316,6 +317,8 @@ class Assembly:
                 self.feed(peer, Authenticated(connection, self.checker(check)))
             case NameOutputClients(names):
                 self.matched_disk.slot(peer.slot).names.update(names)
+            case SpareOutput():
+                pass  # this output deletes nothing
             case DiscardOutputMarks(publishers):
                 for key in publishers:
                     self.matched_disk.slot(peer.slot).marks.remove(key)

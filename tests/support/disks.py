@@ -2,7 +2,10 @@
 
 import contextlib
 import errno
+import shutil
 import subprocess
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -30,3 +33,23 @@ def filled(folder):
         yield
     finally:
         (folder / "ballast").unlink()
+
+
+class SmallDisk:
+    """Makes a folder look like a disk of its own to this process, without root. Writes beyond its size still succeed.
+
+    `SmallDisk(monkeypatch, tmp_path, 16)` gives an `edge_broker(tmp_path)` a disk of 16 MiB.
+    """
+
+    def __init__(self, monkeypatch, folder, megabytes):
+        self.folder, self.total, real = folder, megabytes << 20, shutil.disk_usage
+        monkeypatch.setattr(
+            shutil, "disk_usage", lambda path: self.usage() if Path(path).is_relative_to(folder) else real(path)
+        )
+
+    def usage(self):
+        used = 0
+        for path in self.folder.rglob("*"):
+            with contextlib.suppress(FileNotFoundError):
+                used += path.stat().st_size
+        return SimpleNamespace(total=self.total, used=used, free=max(self.total - used, 0))

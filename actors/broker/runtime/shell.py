@@ -85,6 +85,7 @@ from cluster.messages import (
     SendClient,
     SendClients,
     ServeClients,
+    SpareOutput,
     Spawn,
     Status,
     Stop,
@@ -516,6 +517,7 @@ class Shell:
             case (
                 AppendOutput()
                 | NameOutputClients()
+                | SpareOutput()
                 | DiscardOutputMarks()
                 | ReadOutput()
                 | SealOutput()

@@ -158,7 +158,7 @@ class LocalOutput:
                     newest_s = max((one.time_last_us / 1e6 for one in manifest.segments.values()), default=0)
                     # The newest row's time caps the clock, so that a clock that is ahead does not expire everything.
                     now_s = min(time.time(), newest_s)
-                    due = list(settings.expired(manifest, now_s, lambda *_: False))
+                    due = list(settings.expired(manifest, now_s))
                     for one in settings.agreed(manifest, now_s, due)[0]:
                         self.disk.remove(one.path)
             writer = SlotWriter(self.disk, self.write_ahead, slot, claim, settings)

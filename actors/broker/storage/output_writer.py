@@ -9,6 +9,9 @@ To *seal* is to convert a closed write-ahead file to a Parquet segment. A *cut* 
 far, and to report the offset at which they end. A *partial* answer covers only what is sealed. To *scrub* is to
 check a local folder's segments for damage. To *adopt* the log of a removed exit point is to seal its remaining rows.
 
+Without a store, the disk counts as full while it still has a reserve for delivery (`cluster/output/space.py`). Before
+that, a log with a retention deletes its oldest segments, except those that a sink has yet to read.
+
 On a full disk, an append fails with a NotStored event, and sealing retries later. The rows are dropped unless they are
 *owed*: a durable subscription reads them from the output, so each flush retries them. Any other disk error terminates
 the process, and the next incarnation recovers from the files.
@@ -38,12 +41,12 @@ from actors.broker.process.logs import timestamp
 from actors.broker.storage.commit_records import CommitRecord, delete_records, open_record, read_record, recorded_files
 from actors.broker.storage.damage import report_damage, withdraw_reports
 from actors.broker.storage.database import Fenced, StoreError
+from actors.broker.storage.output_space import OutputSpace
 from actors.broker.storage.output_storage import open_storage
 from actors.broker.storage.owner_records import output_leases, rival_host
 from actors.broker.storage.pauses import Pauses
 from actors.broker.storage.waiting import STEP_S_MAX, StoreWait, must_wait
 from cluster.config import Config
-from cluster.config.sections import RETENTION_HOLD_S
 from cluster.exit_point.matched import owed_part
 from cluster.exit_point.release_clock import ReleaseClock
 from cluster.health.verdict import SHARED
@@ -60,6 +63,7 @@ from cluster.messages import (
     Instruction,
     NameOutputClients,
     NotStored,
+    Offsets,
     OutputClock,
     OutputCut,
     OutputMarks,
@@ -67,6 +71,7 @@ from cluster.messages import (
     OutputState,
     ReadOutput,
     SealOutput,
+    SpareOutput,
     Stamp,
     Stored,
     SyncOutputClock,
@@ -82,6 +87,7 @@ from cluster.output.rows import Row, table_of
 from cluster.output.scrubbing import Scrubber
 from cluster.output.segments import encode_segment
 from cluster.output.slot_writer import is_disk_full
+from cluster.output.space import Space, oldest_segments
 from cluster.output.tidying import TidySettings
 
 STEP_S = 0.2
@@ -93,6 +99,8 @@ FULL_S = 1.0
 """Delay before retrying to convert a write-ahead file to Parquet (sealing), after an error that may pass."""
 WAITING_FILE_BYTES = 1 << 20
 """While object storage is unavailable, smaller write-ahead files are not rotated by age, to limit their number."""
+EARLY_FILE_BYTES = 64 << 10
+"""While the disk is short of space, smaller write-ahead files are not rotated early, which would free nothing."""
 SEALING_PAUSES = 0.4
 """Sealing may pause during this part of a segment's age, or of TIDY_S if that is shorter."""
 CUTS_MAX = 4096
@@ -112,8 +120,6 @@ def tidy_settings(config: Config, leases: Leases | None = None) -> TidySettings:
         output.retention_age_s,
         output.retention_bytes,
         output.grace_s,
-        budget_bytes=output.budget_bytes,
-        hold_s=RETENTION_HOLD_S if output.implausible_retention else 0,
         leases=leases,
     )
 
@@ -171,7 +177,8 @@ class OutputWriter:
             retry = partial(commits.retry, closing=self._closing)
             ids = log_ids(local) if self._scrubber else []  # before the writer replaces a missing ID
             self._leases = retry(partial(output_leases, config, self._storage.disk))
-            self._log = self._storage.take_over(slot, claim, tidy_settings(config, self._leases), retry)
+            self._retention = tidy_settings(config, self._leases)
+            self._log = self._storage.take_over(slot, claim, self._retention, retry)
             self._writer = self._log.writer
             self._writer.keep_payloads(config.output.payloads)
             self._check_folder(ids)
@@ -191,6 +198,12 @@ class OutputWriter:
         self._wake_sync = threading.Event()
         self._wake_seal = threading.Event()
         self._pauses = Pauses(self._wake_seal)
+        self._space = None  # a store has its own limit, `output.backlog_bytes`
+        if isinstance(local, LocalDisk):
+            self._space = OutputSpace(local.root, self._directory, self._unsealed_bytes, self._wake_seal.set)
+        self._backlogs: tuple[Offsets, ...] | None = None if config.sinks else ()
+        """The positions of the sinks that are behind, or None until they are known."""
+        self._has_made_way = False  # whether segments have expired early, which is logged once
         self._writer.log.pause = self._pause
         self._sealing_pauses_s = 0.0  # of the latest sealing. The next file is closed that much earlier
         self._is_idle = False  # whether the sealing thread sleeps for IDLE_S, so that an append must wake it
@@ -266,6 +279,8 @@ class OutputWriter:
             case NameOutputClients(names, ended):
                 with self._commit_wait.watched():
                     self._writer.name_clients(names, ended)
+            case SpareOutput(backlogs):
+                self._backlogs = backlogs
             case DiscardOutputMarks(publishers):
                 with self._commit_wait.watched():
                     self._writer.discard_marks(publishers)
@@ -303,7 +318,7 @@ class OutputWriter:
         try:
             while self._owed:  # first, because a publisher's rows must stay in order
                 owed, owed_stamp = self._owed[0]
-                self._append([owed], owed_stamp)
+                self._append([owed], owed_stamp, is_owed=True)
                 self._owed.popleft()
             if self._space_wait.cause:
                 self._space_wait.end()
@@ -314,6 +329,8 @@ class OutputWriter:
                 raise
             self._errors += bool(batch)
             self._is_disk_full = True
+            if self._owed:  # those of this batch may still fit into the reserve, at the next flush
+                self._space_wait.begin(error)
             for one in batch:
                 self._refuse(one, stamp, error)
 
@@ -322,7 +339,6 @@ class OutputWriter:
         owed = owed_part(append.matched, append.queues)
         if owed.rows:
             self._owed.append((AppendOutput(append.number, owed, sync=True), stamp))
-            self._space_wait.begin(error)
         if dropped := append.matched.rows - owed.rows:
             self._writer.dropped(time.time_ns() // 1000)
         runs = (run for run in owed.runs if run.skipped < run.count)
@@ -330,9 +346,11 @@ class OutputWriter:
         reason = f"overloaded: not in the matched output, {error.strerror or error}"
         self._refused.append(NotStored(append.number, dropped, reason, ends))
 
-    def _append(self, batch: list[AppendOutput], stamp: Stamp) -> None:
+    def _append(self, batch: list[AppendOutput], stamp: Stamp, *, is_owed: bool = False) -> None:
         if self._refuses_appends:  # or write-ahead files, which never expire, would take all that retention frees
             raise OSError(errno.ENOSPC, "No space left on device")
+        if self._space is not None and not self._space.admits(batch, is_owed=is_owed):
+            raise OSError(errno.ENOSPC, "No space left on device for the output")
         epoch, released_us = stamp
         with self._commit_wait.watched():
             self._writer.append([replace(one.matched, epoch=epoch) for one in batch], released_us)
@@ -428,6 +446,8 @@ class OutputWriter:
             else:
                 self._set_unreachable(None)
                 self._emit_state()
+            if self._space is not None:
+                self._space.step_done()
             if stopping:
                 return
 
@@ -438,11 +458,44 @@ class OutputWriter:
         has_freed_earlier = self._refuses_appends
         self._refuses_appends = has_sealing_failed = self._is_sealing
         try:
-            has_freed = self._writer.tidying.free(self._retention_time_s())
+            has_freed = self._writer.tidying.free(self._retention_time_s(), self._in_the_way())
             self._refuses_appends = has_sealing_failed and (has_freed or has_freed_earlier)
         except OSError as error:
             if not is_disk_full(error):
                 raise
+
+    def _unsealed_bytes(self) -> int:
+        return self._writer.closed_bytes + self._writer.open_bytes
+
+    def _measure(self) -> Space | None:
+        """Measure the disk, if it also holds the segments."""
+        return self._space.measure() if self._space is not None and self._scrubber is not None else None
+
+    def _shortage_bytes(self) -> int:
+        space = self._measure()
+        return 0 if space is None or self._space is None else space.shortage(self._space.waiting_bytes)
+
+    def _make_way(self) -> None:
+        """Free the disk space for further rows before they need it: that of replaced files first."""
+        tidying = self._writer.tidying
+        if tidying.pending_deletions and self._shortage_bytes():
+            tidying.finish()
+        if (paths := self._in_the_way()) and tidying.free(self._retention_time_s(), paths) and not self._has_made_way:
+            self._has_made_way = True
+            text = "matched output of slot %d: the disk is short of space, so the oldest rows are deleted early"
+            log.warning(text, self._writer.slot)
+
+    def _in_the_way(self) -> set[str]:
+        """Return the paths of this log's segments that must expire early for lack of space."""
+        backlogs, disk, own = self._backlogs, self._storage.disk, self._writer.log.manifest
+        if not self._retention.has_retention or backlogs is None or not (shortage := self._shortage_bytes()):
+            return set()
+        logs = [own]
+        for slot in slots_in(disk):
+            if slot != own.slot and left_behind(disk, slot):  # nobody would delete from a log without a writer
+                with suppress(OutputError, FileNotFoundError):  # its own writer repairs or replaces its manifest
+                    logs.append(read_newest(disk, slot))
+        return {one.path for one in oldest_segments(logs, backlogs, shortage) if one.slot == own.slot}
 
     def _answer_cuts(self, cuts: list[CutOutput], *, is_partial: bool = False) -> None:
         for cut in cuts:
@@ -493,6 +546,7 @@ class OutputWriter:
         if asked:
             self._confirm_sealed()
         if not (stopping or self._is_leaving):
+            self._make_way()
             if sealed or is_scrub_due or self._is_unreachable or now_s - self._tidied_s >= TIDY_S:
                 self._tidied_s = now_s
                 self._pauses.begin(0 if is_awaited else min(self._rotation_due_s - time.monotonic(), TIDY_S))
@@ -511,6 +565,8 @@ class OutputWriter:
             return True
         if self._is_unreachable:  # nothing can be sealed, so frequent rotations would only create many small files
             return is_old and size >= WAITING_FILE_BYTES
+        if size >= EARLY_FILE_BYTES and (space := self._measure()) is not None and 4 * size >= space.spare:
+            return True  # a segment is smaller, and can expire
         return is_old or has_cuts
 
     def _scrub(self, scrubber: Scrubber, now_s: float) -> None:
@@ -590,9 +646,9 @@ class OutputWriter:
 
     def _tidy(self) -> None:
         tidying = self._writer.tidying
-        known, merged, notice = set(tidying.skipped), tidying.merged, tidying.budget_notice
+        known, merged, space = set(tidying.skipped), tidying.merged, self._measure()
         has_expired, was_held = bool(tidying.first_expired), bool(tidying.held_bytes)
-        tidying.step(self._retention_time_s())
+        tidying.step(self._retention_time_s(), spare_bytes=math.inf if space is None else space.spare // 2)
         if self._leases is not None:
             self._leases.renew()
             if not self._has_store:  # a second cluster with another store is refused without a probe
@@ -602,11 +658,8 @@ class OutputWriter:
         if (expired := tidying.first_expired) and not has_expired:
             rows, size = plural(sum(one.rows for one in expired), "row"), size_text(sum(one.bytes for one in expired))
             until = timestamp(max(one.time_last_us for one in expired) / 1e6)
-            level = logging.WARNING if self._config.implausible_retention else logging.INFO
             text = "matched output of slot %d: retention has deleted %s (%s), up to %s; later deletions are not logged"
-            log.log(level, text, self._writer.slot, rows, size, until)
-        if tidying.budget_notice != notice:
-            log.warning("matched output of slot %d: %s", self._writer.slot, tidying.budget_notice)
+            log.info(text, self._writer.slot, rows, size, until)
         if tidying.merged > merged:
             give_memory_back()
         for path, reason in tidying.skipped.items():
@@ -617,11 +670,16 @@ class OutputWriter:
         writer = self._writer
         pending = max(writer.next - writer.log.manifest.next, 0)
         sealed = writer.sealed_rows, writer.sealed_segments, writer.sealed_bytes
-        backlog_bytes = writer.closed_bytes + writer.open_bytes
+        backlog_bytes = self._unsealed_bytes()
         is_full = self._is_disk_full or (self._is_unreachable and backlog_bytes >= self._config.backlog_bytes)
+        is_full |= self._space is not None and self._space.is_exhausted
         stale_epoch = self._release_clock.stale_epoch(time.time_ns() // 1000)
         state = OutputState(*sealed, self._errors, is_full, pending, self._is_unreachable, backlog_bytes, stale_epoch)
-        state = state._replace(held_bytes=writer.tidying.held_bytes)
+        stored_bytes = backlog_bytes + sum(one.bytes for one in writer.log.manifest.segments.values())
+        state = state._replace(held_bytes=writer.tidying.held_bytes, stored_bytes=stored_bytes)
+        if (space := self._measure()) is not None:
+            # Rounded, or every write of another program to the disk would cause an event.
+            state = state._replace(space_bytes=max(space.spare - space.margin, 0) >> 16 << 16)
         if state != self._state:
             self._state = state
             self._emit(state)

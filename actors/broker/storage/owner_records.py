@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from cluster.output.leases import Leases
 
 OWNER_FILE = "owner.json"
-OUTPUT_LIMITS = ("retention_age_s", "retention_bytes", "budget_bytes")
+OUTPUT_LIMITS = ("retention_age_s", "retention_bytes")
 
 
 class Owner(msgspec.Struct, frozen=True):

@@ -195,13 +195,9 @@ def placed(config: Config, path: str | None, port: int | None, directory: str | 
 
 
 def prepare_start(config: Config, path: str | None, fresh: bool) -> None:
-    """Take the cluster's data, and report what the start is going to delete. Raises as `take_data`."""
-    from actors.tools.commands.config_warnings import retention_warnings
-
+    """Name the cluster, and take its data. Raises as `take_data`."""
     report(Info(f"starting {describe_cluster(config)}"))
     take_data(config, path, fresh=fresh)
-    for warning in retention_warnings(config):
-        report(warning)
 
 
 def in_container() -> bool:

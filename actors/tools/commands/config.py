@@ -89,7 +89,7 @@ def check(file: str | None, reads_store: bool) -> None:
     from actors.broker.edge.site import LocalUplink
     from actors.broker.storage.users_file import UsersFile, users_warnings
     from actors.services.pipeline.checking import check_derived
-    from actors.tools.commands.config_warnings import config_warnings, retention_warnings
+    from actors.tools.commands.config_warnings import config_warnings
     from actors.tools.commands.restart_notes import defined_conditions, restart_notes
     from actors.tools.commands.status import closed_mqtt_line
     from actors.tools.lifecycle.reloading import check_files
@@ -110,7 +110,7 @@ def check(file: str | None, reads_store: bool) -> None:
         warnings += policy_warnings(settings.autoscaler)
     check_files(settings)
     users = UsersFile(settings, click.echo).check() if settings.store.url is None else None
-    warnings += check_derived(settings.pipeline) + retention_warnings(settings)
+    warnings += check_derived(settings.pipeline)
     for warning in warnings + ([] if users is None else users_warnings(users, settings)):
         click.echo(f"warning: {warning}", err=True)
     notes = restart_notes(settings, users, reads_store=reads_store)

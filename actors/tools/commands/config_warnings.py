@@ -12,11 +12,11 @@ from actors.broker.listener.certificate_files import read_trust
 from actors.broker.process.extras import missing_extra
 from cluster.conditions.recipients import sink_hints
 from cluster.config import ClientLimits, Config
-from cluster.config.sections import RETENTION_HOLD_S, SESSION_BYTES
+from cluster.config.sections import SESSION_BYTES
 from cluster.config.sinks import DESTINATIONS, Sink
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import MEMORY, MEMORY_ADVICE, OPEN_FILES_ADVICE
-from cluster.helpers.quantities import duration_text, size_text
+from cluster.helpers.quantities import size_text
 from cluster.helpers.resources import usable_memory
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.rules.hints import subscription_hints
@@ -46,19 +46,6 @@ async def start_warnings(site: LocalUplink) -> list[str]:
         with contextlib.suppress(KittiwakeError):
             defined = [one["name"] for one in await open_admin(site.config).conditions()]
     return config_warnings(site, defined)
-
-
-def retention_warnings(config: Config) -> list[str]:
-    """Warn of limits that probably have the wrong unit. A broker logs these before it starts, unlike the others."""
-    lines = []
-    for key in config.output.implausible_retention:
-        value = getattr(config.output, key)
-        kept = f"{duration_text(value)} (`m` means minutes)" if key == "retention_age_s" else size_text(value)
-        lines.append(
-            f"output.{key}: it keeps only {kept}. The rest of the matched output is deleted within "
-            f"{duration_text(RETENTION_HOLD_S)} of a start; if that is a mistake, stop the cluster and correct it"
-        )
-    return lines
 
 
 def _of_client_trust(config: Config) -> Iterator[tuple[str, str]]:

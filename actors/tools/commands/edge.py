@@ -283,7 +283,7 @@ def check(file: str, reading: str | None, topic: str | None) -> None:
     from actors.broker.edge.control import reading_document
     from actors.broker.edge.settings import load_edge_settings
     from actors.broker.edge.site import LocalUplink
-    from actors.tools.commands.config_warnings import config_warnings, retention_warnings
+    from actors.tools.commands.config_warnings import config_warnings
     from actors.tools.commands.restart_notes import defined_conditions
     from cluster.uplink.forms import Route, gateway_stamp
     from cluster.uplink.reading import Leaves
@@ -298,7 +298,7 @@ def check(file: str, reading: str | None, topic: str | None) -> None:
     privacy = site.rules.compiled(site.privacy_compiler(b""))
     if privacy is None or site.rules.problems():
         raise CommandFailure(site.rules.error or "\n".join(site.rules.problems()))
-    for warning in config_warnings(site, defined_conditions(site.config)) + retention_warnings(site.config):
+    for warning in config_warnings(site, defined_conditions(site.config)):
         click.echo(f"warning: {warning}", err=True)
     if reading is None:
         click.echo(f"{file} is valid")

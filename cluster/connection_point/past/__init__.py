@@ -22,6 +22,7 @@ There is one answer to every disturbance. If the backlog overflows, or after a r
 subscription discards the backlog and returns to step 1. A durable session stores the position in the same write as the
 queued notifications. In other sessions the SDK keeps the position, and sends the cursor when it reconnects.
 
+    backlogs      reports the sinks' positions to the exit points
     cuts          requests cuts from the exit points
     feeding       passes notifications to a session's client, queue or rule
     opening       validates the request, and builds the first cursor

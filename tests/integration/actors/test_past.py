@@ -187,15 +187,14 @@ async def test_with_a_store_and_object_storage(tmp_path, store_url, s3, monkeypa
 
 @pytest.mark.slow
 @conversation
-async def test_the_budget_shortens_the_past_and_is_logged(tmp_path, caplog):
-    output = STORED | {"budget_bytes": 60_000, "grace_s": 0, "compact_below_bytes": 0}
+async def test_a_size_limit_shortens_the_past_and_is_logged(tmp_path, caplog):
+    output = STORED | {"retention_bytes": 60_000, "grace_s": 0, "compact_below_bytes": 0}
     async with edge_broker(tmp_path, output=output, layers={"exit_points": 2}) as broker, connect(broker.url) as client:
         for first in range(0, 6000, 500):
             await client.publish_many({"n": n, "id": uuid.uuid4().hex} for n in range(first, first + 500))
             assert not [one async for one in await client.subscribe("n < 0", since="now", before="now")]  # a cut
         with pytest.raises(RefusedError, match="deleted by retention") as refusal:
             await client.subscribe(since="1h")
-        assert "output.budget_bytes" in caplog.text
         assert caplog.text.count("retention has deleted") == 1
         rest = await client.subscribe(
             since=re.search(r"since (\S+Z)", refusal.value.reason)[1], before="now", partial=True

@@ -273,11 +273,3 @@ def test_an_emptied_file_still_selects_its_cluster_and_is_not_backed_up(tmp_path
         assert "is empty" in kittiwake("backup", str(tmp_path / "b.zip"), "--config", live).stderr
     assert kittiwake("restore", str(tmp_path / "b.zip"), "--directory", str(tmp_path / "new")).exit_code == 0
     assert load_config(tmp_path / "new/broker.yaml").name == "live"
-
-
-def test_an_implausible_retention_is_reported_before_the_start(tmp_path):
-    live = configured(tmp_path / "live", output={"path": "output", "retention_age_s": "6m"})
-    warning = "output.retention_age_s: it keeps only 6 min"
-    assert warning in kittiwake("config", "check", live).stderr
-    log = start_log(live)
-    assert log.index(warning) < log.index("ready on")

@@ -58,7 +58,7 @@ def tidied(config, after_s=0):
 
 
 @pytest.mark.parametrize("data", ["lost", "copied"])
-@pytest.mark.parametrize("limit", ["retention_age_s", "retention_bytes", "budget_bytes"])
+@pytest.mark.parametrize("limit", ["retention_age_s", "retention_bytes"])
 def test_a_successor_keeps_the_rows_until_the_former_cluster_has_been_silent_for_a_week(start, data, limit):
     start("live", retention_age_s="30d")
     trial = start("trial", data=data, **{limit: 50})

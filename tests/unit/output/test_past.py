@@ -149,24 +149,22 @@ def test_a_folder_that_the_exit_points_do_not_write_to_is_named(tmp_path):
     assert "all machines must share output.path" in PastReader(LocalDisk(tmp_path / "here")).read(request).error
 
 
-def test_the_budget_waits_until_the_rows_of_an_earlier_release_have_expired(tmp_path):
+def test_the_size_limit_waits_until_the_rows_of_an_earlier_release_have_expired(tmp_path):
     output = Output(tmp_path)
     earlier = output.logs[0].manifest
     head = msgspec.to_builtins(earlier.checkpoint()) | {"format": 2}
     for added in ("inherited", "expired_us", "lost_us"):
         del head[added]
     (tmp_path / slot_folder(0) / manifest_name(earlier.term, 1)).write_bytes(encode_line(head, 0)[0])
-    later_us, settings = MIDNIGHT_US + DAY_US, TidySettings(below_bytes=0, age_s=2 * 86_400, budget_bytes=1)
+    later_us, settings = MIDNIGHT_US + DAY_US, TidySettings(below_bytes=0, age_s=2 * 86_400, bytes=1)
     for restart in range(2):
         write_rows(output.disk, 0, [Row(0, 9, "a", 1, restart + 1, None, later_us, later_us, {}, [], [])])
         log = SlotLog(output.disk, 0, Claim())
         tidying = Tidying(log, settings)
         tidying.step(later_us / 1e6)
         assert not log.manifest.expired
-        assert "keeps growing" in tidying.budget_notice
     tidying.step(later_us / 1e6 + 1.5 * 86_400)
     assert not log.manifest.segments
-    assert "deleted before they expire" in tidying.budget_notice
 
     tidying = Tidying(output.logs[1], settings)
     tidying.step(later_us / 1e6)

@@ -35,7 +35,7 @@ def test_one_setting_gives_a_table_of_all_readings(tmp_path):
     assert (config.output, config.pipeline.to) == (LOCAL_OUTPUT, str(tmp_path / "lake"))
     assert [(name, one.selection) for name, one in config.pipeline.tables.items()] == [("readings", "true")]
     own = config_from({"pipeline": {"to": "lake"}, "output": {"path": "log"}}).output
-    assert (own.all, own.retention_age_s, own.budget_bytes) == (True, None, None)
+    assert (own.all, own.retention_age_s, own.retention_bytes) == (True, None, None)
 
 
 @pytest.mark.parametrize(
