@@ -2,6 +2,7 @@
 
 connections    opens, pings and closes connections
 sessions       creates sessions and sends Welcome
+spare_space    lends space to the full queues that may not make publishers wait
 login_order    decides which of two logins is newer
 notice_board   carries notices about logins and wills to all connection points
 clock_sync     orders a device's rows across the exit points' logs

@@ -22,7 +22,7 @@ its publisher only if one of them blocks.
 Each drop is counted once under its reason and once for each matching subscription. A latest_per_key notification that
 is dropped because of the limit, rather than replaced, counts as drop_oldest.
 
-Unless the queue `may_block`, block counts as drop_oldest.
+Unless the queue `may_block`, block counts as drop_oldest, but first borrows space (`clients/spare_space.py`).
 
 While the client `is_prompt`, the queue keeps every notification that is not replaced, and the session does not end.
 
@@ -75,6 +75,8 @@ BURST_TIMES = 5
 """Bursts of rule results can raise a queue's limit in bytes to this many times the configured limit."""
 _PUBLISHED: Final = -1
 """A pseudo subscription number for tracking bursts of results from conditions and shared rules."""
+_BORROWED: Final = -2
+"""Another one, for the space that the queue has borrowed."""
 
 RUN_NAME_BYTES = 160
 """The maximum encoded size of a run's name in a frame, which is (publisher, instance, time)."""
@@ -111,7 +113,7 @@ class MemoryQueue(SessionQueue):
         super().__init__()
         self.message_limit = queue_messages
         """The maximum number of queued notifications, including the allowances for bursts."""
-        self._byte_limit = queue_bytes
+        self.byte_limit = queue_bytes
         self._limits = queue_messages, queue_bytes  # without the allowances for bursts
         self._bursts: dict[int, tuple[int, int]] | None = None  # the allowances (messages, bytes) by subscription
         # Reserve half of each frame for the names of its runs, which is enough for the worst case.
@@ -138,6 +140,8 @@ class MemoryQueue(SessionQueue):
         self._attributes = KeyAttributes()
         self._newest = Newest()
         self.drops = DropLog()
+        self.borrow: Callable[[Chunk, bool], None] | None = None
+        """Gets the drop_oldest batch that has overfilled the queue, and whether it asked to block. May `extend`."""
         self.overflowed = False
         """Whether a notification with the disconnect policy did not fit, so that the session must end."""
 
@@ -216,32 +220,42 @@ class MemoryQueue(SessionQueue):
         if can_drop and (self._bursts or {}).get(_PUBLISHED, (0, 0))[0] < most:
             self._raise_limits(_PUBLISHED, len(chunk), chunk.size)
 
+    def extend(self, messages: int, size: int) -> None:
+        """Raise the limits by borrowed space, until the queue is empty."""
+        self._add_allowance(_BORROWED, messages, size)
+
+    @property
+    def has_borrowed(self) -> bool:
+        return self._bursts is not None and _BORROWED in self._bursts
+
     def half_fits(self, messages: int, size: int) -> bool:
         """Return whether this many notifications and bytes take at most half of the queue."""
-        return 2 * messages <= self.message_limit and 2 * size <= self._byte_limit
+        return 2 * messages <= self.message_limit and 2 * size <= self.byte_limit
 
     def grow(self, queue_messages: int, queue_bytes: int) -> None:
         """Raise the limits to at least these values. They never fall, because admitted notifications stay admitted."""
         messages, size = self._limits
         self._limits = max(messages, queue_messages), max(size, queue_bytes)
         self.message_limit += self._limits[0] - messages
-        self._byte_limit += self._limits[1] - size
+        self.byte_limit += self._limits[1] - size
 
     def _raise_limits(self, number: int, messages: int, size: int) -> None:
-        available = BURST_TIMES * self._limits[1] - self._byte_limit
+        available = BURST_TIMES * self._limits[1] - self.byte_limit
         if available > 0:
-            size = min(size, available)
-            bursts = self._bursts = self._bursts or {}
-            former_messages, former_size = bursts.get(number, (0, 0))
-            bursts[number] = former_messages + messages, former_size + size
-            self.message_limit += messages
-            self._byte_limit += size
+            self._add_allowance(number, messages, min(size, available))
+
+    def _add_allowance(self, number: int, messages: int, size: int) -> None:
+        bursts = self._bursts = self._bursts or {}
+        former_messages, former_size = bursts.get(number, (0, 0))
+        bursts[number] = former_messages + messages, former_size + size
+        self.message_limit += messages
+        self.byte_limit += size
 
     def _fits(self) -> bool:
         """Return whether the whole queue, including newly pushed notifications, is within the limits."""
         return (
             self._messages + self._fresh_messages <= self.message_limit
-            and self._bytes + self._fresh_bytes <= self._byte_limit
+            and self._bytes + self._fresh_bytes <= self.byte_limit
         )
 
     @property
@@ -266,7 +280,7 @@ class MemoryQueue(SessionQueue):
         elif self._beyond:
             self._advance()
         if self._bursts and not self._messages:
-            self.message_limit, self._byte_limit = self._limits
+            self.message_limit, self.byte_limit = self._limits
             self._bursts = None
         return self.drops.take_counts()
 
@@ -286,7 +300,7 @@ class MemoryQueue(SessionQueue):
             self._advance()
 
     def _over(self) -> bool:
-        return self._messages > self.message_limit or self._bytes > self._byte_limit
+        return self._messages > self.message_limit or self._bytes > self.byte_limit
 
     def _alike(self, chunk: Chunk) -> Iterable[tuple[int, Chunk, bool]]:
         """Split a batch of notifications by overflow policy.
@@ -326,7 +340,8 @@ class MemoryQueue(SessionQueue):
 
     def _arrive(self, entry: _QueuedStretch, conflating: bool) -> None:
         """Queue or drop an entry according to its policy."""
-        if entry.strictness == _BLOCK and not self.may_block:
+        is_blocking = entry.strictness == _BLOCK
+        if is_blocking and not self.may_block:
             entry.strictness = _OLDEST
         if entry.strictness == _NEWEST and not self.is_prompt:
             fitting = self._fitting_in(entry.chunk)
@@ -341,6 +356,8 @@ class MemoryQueue(SessionQueue):
         self._append(entry)
         if entry.strictness == _LATEST:
             self._newest.add(entry.number, claims)
+        elif entry.strictness == _OLDEST and self.borrow is not None and self._over():
+            self.borrow(entry.chunk, is_blocking)
         if self.is_prompt and entry.strictness != _BLOCK:
             return
         while self._droppable and self._over() and not self.is_prompt:
@@ -357,7 +374,7 @@ class MemoryQueue(SessionQueue):
 
     def _fitting_in(self, chunk: Chunk) -> Chunk | None:
         """Drop the notifications that do not fit into the queue, and return the others, or None if none fits."""
-        messages, size = self.message_limit - self._messages, self._byte_limit - self._bytes
+        messages, size = self.message_limit - self._messages, self.byte_limit - self._bytes
         if len(chunk) <= messages and chunk.size <= size:
             return chunk
         if len(chunk) == 1:
@@ -380,9 +397,9 @@ class MemoryQueue(SessionQueue):
         chunk = entry.chunk
         count = len(chunk)
         excess = self._messages - self.message_limit
-        if self._bytes > self._byte_limit and count > 1:
+        if self._bytes > self.byte_limit and count > 1:
             gained = np.cumsum(chunk.costs())
-            excess = max(excess, int(np.searchsorted(gained, self._bytes - self._byte_limit)) + 1)
+            excess = max(excess, int(np.searchsorted(gained, self._bytes - self.byte_limit)) + 1)
         if excess >= count or count == 1:
             self._remove(entry)
             self.drops.add(chunk, DROP_OLDEST)
@@ -501,7 +518,7 @@ class MemoryQueue(SessionQueue):
             first = self._beyond[0].chunk
             messages = self._messages - self._beyond_messages + len(first)
             size = self._bytes - self._beyond_bytes + first.size
-            if messages > self.message_limit or size > self._byte_limit:
+            if messages > self.message_limit or size > self.byte_limit:
                 return
             self._set_admitted()
 

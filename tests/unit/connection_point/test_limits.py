@@ -98,7 +98,7 @@ def test_a_full_store_is_a_fault_only_if_its_own_limit_refuses(keys, role_limit,
     assert (f"{REFUSING_GAUGE}valid.publications:" in gauges) == is_fault
 
 
-def test_who_may_hold_up_nobody_loses_its_oldest_notifications() -> None:
+def test_who_may_hold_up_nobody_stays_connected_with_a_full_queue() -> None:
     edge = edge_for(stall_ms=0)
     connection = enter(edge)
     edge.subscribe(connection, 1)
@@ -109,5 +109,6 @@ def test_who_may_hold_up_nobody_loses_its_oldest_notifications() -> None:
         edge.drain()
     edge.pass_ms(1000)
     assert connection not in edge.closed
-    assert edge.machine.gauges()["dropped"] > 0
-    assert not any(one.holds for one in edge.machine.parts.table.sessions.values())
+    (held,) = edge.machine.parts.table.sessions.values()
+    assert held.outbox.queued > queue
+    assert not held.holds

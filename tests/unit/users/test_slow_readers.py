@@ -124,3 +124,56 @@ async def test_a_customer_that_keeps_up_loses_nothing_in_a_burst(way, window):
         await until(lambda: got and got[-1] == COUNT - 1)
         reading.cancel()
         assert (got, ana.dropped) == ([n for n in range(COUNT) if n % 10], {})
+
+
+@simulated
+async def test_an_ordinary_session_works_off_a_burst_as_large_as_a_durable_one_would():
+    async with LocalCluster(users=users()) as local, local.connect(user="ana") as ana, local.connect(user="hub") as hub:
+        stream = await ana.subscribe("exists n")
+        async with asyncio.timeout(5):
+            await hub.publish_many({"customer": "ana", "n": n} for n in range(40_000))
+        got = []
+        while not got or got[-1] < 39_999:
+            got += [one.attributes["n"] for one in await stream.take()]
+        assert (got, ana.dropped) == (list(range(40_000)), {})
+
+
+async def lost_by(local, user, *, policy="block", count=300):
+    """Publish to a subscriber that does not read, and return its client with the number of its losses."""
+    client = await local.connect(user=user, receive_window=1)
+    stream = await client.subscribe(f"run == '{client.client_id}'", policy=policy)
+    async with local.connect(user="hub") as hub:
+        for n in range(count):
+            await hub.publish({"customer": user, "run": client.client_id, "n": n, "text": 1000 * "x"})
+    await asyncio.sleep(0.5)
+    return client, stream, sum(stream.dropped.values())
+
+
+@simulated
+async def test_the_spare_space_is_shared_fairly_and_returned():
+    config = Config(flow=Flow(queue_messages=10, spare_bytes=600_000))
+    async with LocalCluster(config=config, users=users()) as local:
+        first, _, lost = await lost_by(local, "ana")
+        assert not lost
+        second, _, lost = await lost_by(local, "ana")
+        assert lost
+        gus, _, lost = await lost_by(local, "gus", count=40)
+        assert not lost
+        for client in (first, second, gus):
+            await client.close()
+        third, stream, lost = await lost_by(local, "ana")
+        assert not lost
+        for _ in range(300):
+            await anext(stream)
+        fourth, _, lost = await lost_by(local, "ana")
+        assert not lost
+        for client in (third, fourth):
+            await client.close()
+
+
+@simulated
+async def test_a_subscriber_that_asks_for_drops_keeps_the_short_queue():
+    async with LocalCluster(config=Config(flow=Flow(queue_messages=10)), users=users()) as local:
+        client, _, lost = await lost_by(local, "ana", policy="drop_oldest", count=30)
+        assert lost == 30 - 10 - 1
+        await client.close()
