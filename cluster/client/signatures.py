@@ -19,7 +19,7 @@ class _Delivery(TypedDict, total=False):
     policy: Policy
     initial: Initial
     wakes: bool
-    keep: bool
+    keep: bool | None
 
 
 class _Plain(_Delivery, PastKeywords, total=False):
