@@ -55,6 +55,8 @@ class SliceRecord:
 
     Set if the process dies while a restarted coordinator is waiting for the processes to rejoin.
     """
+    former_peers: tuple[Member, ...] = ()
+    """The processes for which this one may have missed Gone, until `repeat_gone` has settled that."""
     accepts_clients: bool = False
     witnesses_sent: Witnesses | None = None  # the last list of machines sent for its fence (`membership/fence.py`)
     users_sent: int = 0

@@ -34,6 +34,24 @@ def send_witnesses(shared: SharedState) -> None:
             shared.out.append(Send(peer, witnesses))
 
 
+def repeat_gone(shared: SharedState) -> None:
+    """Send Gone for each process that a slice has listed in FormerPeers, and that the coordinator no longer knows.
+
+    Call it only while the cluster serves. Before that, an unknown process may still rejoin and be kept.
+    """
+    for peer, record in shared.records.items():
+        if not record.former_peers or not record.has_joined:
+            continue
+        undecided = []
+        for member in record.former_peers:
+            known = shared.records.get(member.peer)
+            if known is None or known.incarnation != member.incarnation:
+                shared.out.append(Send(peer, Gone(member)))
+            elif not known.has_joined:  # the end of one that has joined is announced to all
+                undecided.append(member)
+        record.former_peers = tuple(undecided)
+
+
 class Roster:
     """Emits the instructions that start and stop broker processes, and lists the processes in `SharedState.records`."""
 

@@ -18,7 +18,7 @@ from cluster.coordinator.newcomers import Newcomers
 from cluster.coordinator.queries import Queries
 from cluster.coordinator.records import LATE_MS, STALL_MS, State
 from cluster.coordinator.recoveries import Recoveries
-from cluster.coordinator.roster import send_witnesses
+from cluster.coordinator.roster import repeat_gone, send_witnesses
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
 from cluster.messages import Join, Peer
@@ -79,6 +79,8 @@ class SliceWatcher:
         if shared.state is State.RESUMING:
             self._arrivals.resume()
         self._handle_unreachable()
+        if shared.state is State.SERVING:
+            repeat_gone(shared)
         if shared.state is not State.STOPPING:
             self._evictions.tick()
         self._recoveries.watch()

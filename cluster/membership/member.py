@@ -1,6 +1,6 @@
 """Cluster membership of a broker process (slice): joining, connecting to peers, heartbeats, reports, and leaving.
 
-LaneUp (coordinator)  ->  send Join
+LaneUp (coordinator)  ->  send Join, and FormerPeers if a Gone may have been lost
 Install               ->  connect to the next layer's slices, then send Installed
 Prepare               ->  connect to the next view's slices, including those of the same layer that exchange state,
                           then send Prepared
@@ -30,6 +30,7 @@ from cluster.messages import (
     Event,
     Evict,
     Flushed,
+    FormerPeers,
     Gone,
     Heartbeat,
     Install,
@@ -130,6 +131,7 @@ class SliceMember:
         self._down: dict[Peer, int | None] = {}
         """The peers whose lane is being dialled or has closed, each with the first heartbeat that found it so."""
         self._dialled: dict[Peer, int] = {}  # the incarnation last dialled for each peer
+        self._known: dict[int, Member] = {}  # by incarnation, the members of all its views for which no Gone has come
         self._missing: set[Peer] = set()  # the peers whose lane `_answer` waits for
         self._answer: Installed | Prepared | None = None  # to send once all lanes are connected
         self._joined = False
@@ -143,6 +145,7 @@ class SliceMember:
             gone = event.message.member
             if self._needed.get(gone.peer) == gone.incarnation:
                 del self._needed[gone.peer]
+            self._known.pop(gone.incarnation, None)
             return [Disconnect(gone)]
         if isinstance(event, Received) and isinstance(event.message, Evict):
             self._is_evicted, self._heartbeat_sent_ms = True, None
@@ -165,7 +168,7 @@ class SliceMember:
                     # The coordinator may have restarted and missed the earlier Left.
                     left = [Send(COORDINATOR_PEER, Left())] if self._left else []
                     # Join identifies this process, so it precedes whatever the state machine sends on the new lane.
-                    return [Send(COORDINATOR_PEER, self._join), *left, *out]
+                    return [Send(COORDINATOR_PEER, self._join), *left, *self._report_former_peers(), *out]
                 if peer in self._missing:
                     self._missing.discard(peer)
                     return [*out, *self._answer_if_up()]
@@ -176,6 +179,7 @@ class SliceMember:
                 # This looks up the dropped members in the old views, so it runs before they are replaced.
                 out = [*out, *self._disconnect_dropped(install)]
                 self._view = view_of(install)
+                self._known |= {one.incarnation: one for one in self._view.members}
                 self._next, self._needed = None, self._neighbours(self._view)
                 return [*out, *self._connect(self._downstream(self._view), {}, Installed(install.epoch))]
             # Prepared is withheld until all lanes of the next view are up, so that the view change sends nothing to an
@@ -183,6 +187,7 @@ class SliceMember:
             case Received(_, Prepare() as prepare):
                 assert self._view is not None, "a second view before a first"
                 self._next = view_of(prepare)
+                self._known |= {one.incarnation: one for one in self._next.members}
                 partners = self._transfer_partners(self._view, self._next)
                 self._needed |= self._neighbours(self._next) | {peer: one.incarnation for peer, one in partners.items()}
                 return [*out, *self._connect(self._downstream(self._next), partners, Prepared(prepare.epoch))]
@@ -203,6 +208,11 @@ class SliceMember:
 
     def gauges(self) -> dict[str, int]:
         return self.machine.gauges() | {"view_epoch": 0 if self._view is None else self._view.epoch}
+
+    def _report_former_peers(self) -> list[Instruction]:
+        members = () if self._view is None else self._view.members
+        former = [one for one in self._known.values() if one not in members and one.peer != self.peer]
+        return [Send(COORDINATOR_PEER, FormerPeers(former))] if former else []
 
     def _path_gauges(self, now_ms: int) -> dict[str, int]:
         """Return what the coordinator needs to evict a machine: the needed lanes that stay down, and the reply."""

@@ -208,6 +208,7 @@ from cluster.messages.membership import ClientsStay as ClientsStay
 from cluster.messages.membership import DisconnectClients as DisconnectClients
 from cluster.messages.membership import Emptied as Emptied
 from cluster.messages.membership import Evict as Evict
+from cluster.messages.membership import FormerPeers as FormerPeers
 from cluster.messages.membership import Gone as Gone
 from cluster.messages.membership import Install as Install
 from cluster.messages.membership import Installed as Installed

@@ -91,6 +91,15 @@ class Gone(Message, frozen=True, array_like=True, tag=61, gc=False):
     member: Member
 
 
+class FormerPeers(Message, frozen=True, array_like=True, tag=78, gc=False):
+    """Broker process to coordinator, after Join: it has had no Gone for these processes, which are not in its view.
+
+    A coordinator may crash after it has deleted a process from its state, and before it has sent Gone.
+    """
+
+    members: list[Member]
+
+
 class MoveClients(Message, frozen=True, array_like=True, tag=62, gc=False):
     """Coordinator to a departing connection point: refuse new clients, and redirect existing ones to `addresses`."""
 
@@ -156,6 +165,7 @@ MembershipMessage = (
     | AdmitPublishers
     | Left
     | Gone
+    | FormerPeers
     | MoveClients
     | ClientsStay
     | Emptied
