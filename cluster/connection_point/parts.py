@@ -335,7 +335,9 @@ class Parts:
             clock, membership, table, counters, connections, publication_intake, wills, clocks, leavers
         )
         # A will whose deletion is not on disk would be published when the slot is used again.
-        departure.has_duties = lambda: wills.is_busy or not journal.is_written or leavers.delays_departure()
+        departure.has_duties = lambda: (
+            wills.is_busy or not journal.is_written or leavers.delays_departure() or connections.events.is_busy
+        )
         departure.before_leaving = connections.loss_log.flush
         self.memory_receiver = MemoryReceiver(membership, table, channel, connections, resumption, changes, retained)
         self.client_moves = ClientMoves(

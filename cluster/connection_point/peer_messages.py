@@ -318,10 +318,11 @@ class PeerMessages:
             self._finished.clear()
 
     def report_closed(self) -> None:
-        """Let the cluster stop, once the wills and QoS 2 messages in flight are acknowledged, or cannot be."""
+        """Let the cluster stop, once its wills, client events and QoS 2 messages are acknowledged, or cannot be."""
         parts = self._parts
         intake = parts.publication_intake
         is_busy = intake.outcomes.awaited or intake.unstored.held or parts.wills.is_publishing
+        is_busy = is_busy or parts.connections.events.is_busy
         if not is_busy or self._membership.recovering or parts.journal.waits_for:
             self.is_closing = False
             self._out.append(Send(COORDINATOR_PEER, ClientsClosed()))

@@ -45,6 +45,11 @@ class ClientEvents:
         self._last_us = 0  # the timestamp of the previous event
         self._is_in_flight = False
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether an event is not acknowledged yet, so that the connection point must neither leave nor stop."""
+        return bool(self.queued) or self._is_in_flight
+
     def record(self, what: str, connection: Connection, **details: str) -> None:
         """Queue the event `connected` or `disconnected` for a connection that has a session."""
         session = connection.session
