@@ -123,8 +123,9 @@ class Role(Settings, frozen=True, omit_defaults=True):
     may always do so.
     persistent_policy: The slow-consumer policy of the users' persistent MQTT sessions, from their next login:
     `drop_oldest` or `block`. null uses `mqtt.persistent_policy`.
-    share_within: Whose clients form one `$share` group: those of the `role`, such as workers with a login each, or
-    those of one `user`, such as a customer. null means `role`, with a warning if the users may be customers.
+    share_within: Whose clients form one `$share` group. `filter`: those of the users whose `receive` is the same once
+    its placeholders are filled in. `role`: also those of users that differ only in `{user}` or `{client}`, such as
+    workers with a login each. `user`: only those of one user.
     """
 
     set: dict[str, Value] = msgspec.field(default_factory=dict)
@@ -137,7 +138,7 @@ class Role(Settings, frozen=True, omit_defaults=True):
     interest: Literal["none", "wanted", "filter"] = "wanted"
     acknowledge: bool = False
     persistent_policy: Literal["drop_oldest", "block"] | None = None
-    share_within: Literal["role", "user"] | None = None
+    share_within: Literal["filter", "role", "user"] = "filter"
 
     @property
     def user_attributes(self) -> list[str]:

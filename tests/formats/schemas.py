@@ -176,7 +176,7 @@ def formats():
     operation, users, memory = describe_types(operation=Operation, users=UsersDocument, autoscaler=Memory)
     # These keys of a role are stored only while the users file has them, which an earlier release refuses anyway.
     (role_policy,) = re.findall(r"\n +persistent_policy\?: none \| one of \[.*?\]", users)
-    (share_within,) = re.findall(r"\n +share_within\?: none \| one of \[.*?\]", users)
+    (share_within,) = re.findall(r"\n +share_within\?: one of \[.*?\]", users)
     coordinator += [state, operation, users.replace(role_policy, "").replace(share_within, ""), memory]
     coordinator += [f"{other.name}: format {other.number}" for other in others]
     scripts = postgres_sessions.SCHEMA, postgres_coordinator.TABLES, lease.TABLES, store_disk.TABLES
@@ -195,7 +195,7 @@ def formats():
         Format("blocking-sessions", 1, [blocks_all.strip(), role_policy.strip()]),
         Format("refusal-delays", 1, [retries.strip()]),
         Format("default-expiry", 1, [default_expiry.strip()]),
-        Format("share-within", 1, [share_within.strip()]),
+        Format("share-within", 2, [share_within.strip()]),
         Format("deleted-sessions", 1, [deleted_sessions.strip()]),
         Format("map-quantities", 1, [map_quantities.strip()]),
         Format("exclusions", 1, [exclusions.strip()]),

@@ -21,7 +21,7 @@ from cluster.errors import FilterError
 from cluster.language.limits import DEFAULT_LIMITS
 from cluster.users.document import Certificates, Limits, Role, User, UsersDocument
 from cluster.users.names import is_topic_level, user_name_error
-from cluster.users.permission import mixes_own_and_common
+from cluster.users.permission import is_personal
 from cluster.users.template import ALL, NONE, check
 
 LIMITS: Final = Limits(
@@ -112,7 +112,7 @@ class UserConverter:
         for rights, name in self._roles.items():
             limits = LIMITS if self._long_filters.isdisjoint(rights) else LONG_ACL_LIMITS
             roles[name] = Role(publish=rights.publish, receive=rights.receive, limits=limits)
-            if mixes_own_and_common(rights.receive):  # Mosquitto's users share their `$share` groups too
+            if is_personal(rights.receive):  # Mosquitto's users share their `$share` groups too
                 roles[name] = msgspec.structs.replace(roles[name], share_within="role")
         return UsersDocument(roles, users, certificates=certificates)
 
