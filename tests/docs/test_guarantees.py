@@ -31,11 +31,12 @@ SHOWN_BY = {
         ("unit/connection_point/retained/test_capacity", "all_values_are_replaced_at_the_limit_but_no_key_is_added"),
         ("unit/connection_point/delivery/test_notify", "drop_oldest_counts_and_reports_drops_and_blocks_nobody"),
         ("unit/commands/test_sub_pipe", "a_reader_that_stops_is_disconnected"),
+        ("unit/users/test_slow_readers", "a_slow_customer_costs_only_itself_and_is_told"),
         ("integration/actors/broker/process/test_logs", "every_event_of_a_storm_is_delivered_in_order_or_counted"),
         ("unit/rules/test_limits", "a_client_stays_within_its_limit_and_is_notified"),
     ],
     "A queue is deleted or expires": [
-        ("unit/client/test_interrupted", "an_orderly_close_unsubscribes_and_warns_of_unread_notifications"),
+        ("unit/client/test_interrupted", "only_an_explicit_close_deletes_a_blocking_clients_queue"),
         (DURABLE, "a_session_expires_with_its_subscriptions"),
         ("unit/mqtt/test_leaving_members", "without_another_member_the_messages_are_deleted_and_counted"),
         ("unit/mqtt/test_real_devices", "a_message_expires_while_it_waits_for_the_receive_maximum"),
