@@ -188,6 +188,7 @@ async def test_with_a_store_and_object_storage(tmp_path, store_url, s3, monkeypa
 @pytest.mark.slow
 @conversation
 async def test_a_size_limit_shortens_the_past_and_is_logged(tmp_path, caplog):
+    caplog.set_level("INFO", "kittiwake")
     output = STORED | {"retention_bytes": 60_000, "grace_s": 0, "compact_below_bytes": 0}
     async with edge_broker(tmp_path, output=output, layers={"exit_points": 2}) as broker, connect(broker.url) as client:
         for first in range(0, 6000, 500):
