@@ -186,3 +186,12 @@ def test_the_commands_exist_with_their_options(words):
     command = main.get_command(click.Context(main), name)
     options, unknown, _ = command.make_parser(click.Context(command)).parse_args(arguments)
     assert (options["config_path"], unknown) == ("/etc/kittiwake/cluster.yaml", [])
+
+
+def test_the_secret_for_redis_has_no_final_newline(tmp_path):
+    """The head's shell would drop it, but KubeRay's cleanup Job would not, and then leave the tables in Redis."""
+    (command,) = re.findall(r"kubectl create secret generic kittiwake-redis .*", page("how-to/kubernetes.md"))
+    (tmp_path / "redis.secret").write_text("a secret\n")
+    script = f'kubectl() {{ printf "%s|" "$@"; }}; {command}'
+    arguments = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=True).stdout
+    assert arguments.endswith("|--from-literal|password=a secret|")
