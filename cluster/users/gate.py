@@ -45,7 +45,15 @@ from cluster.mqtt.client_ids import CLIENT_ID_BYTES, shortened
 from cluster.users.budgets import FailedLogins
 from cluster.users.directory import DirectoryAnswer, Hook
 from cluster.users.document import Role, User, UsersDocument, decode, encode
-from cluster.users.names import INTERNAL_USER, NAME, client_name, is_topic_level, owner_of, prefix_of, user_name_error
+from cluster.users.names import (
+    INTERNAL_USER,
+    NAME,
+    client_name,
+    owner_of,
+    prefix_of,
+    unlisted_name_error,
+    user_name_error,
+)
 from cluster.users.permission import EVERYTHING_ALLOWED, INTERNAL_PERMISSION, Permission, permission_in
 from cluster.users.secrets import StoredSecret, parse_secret
 from cluster.users.template import CLIENT, uses_client
@@ -60,6 +68,7 @@ REMEMBERED_MAX: Final = 100_000
 """Maximum entries in each cache of permissions, password checks and directory responses. The oldest go first."""
 EXPIRY_BATCH_MS: Final = 2000
 """Certificates that expire within this time are found by one pass over the connections."""
+_NO_AUDIENCE: Final = "the token has no `aud` claim; let the issuer add the value of `tokens.audience`"
 CLIENT_NAME_BYTES: Final = 63
 """The length up to which an MQTT client id is never shortened.
 
@@ -487,8 +496,8 @@ class Gate:
     def _unlisted_certificate(self, request: LoginRequest) -> LoggedIn | LoginRefused:
         name, section = request.certificate_name, self._document.certificates
         assert section is not None, "no `certificates` section"
-        if user_name_error(name) or not is_topic_level(name):
-            return _wrong(f"the certificate's name {name[:64]!r} cannot be the name of a user")
+        if fault := unlisted_name_error(name):
+            return _wrong(f"the certificate's name {name[:64]!r} cannot be the name of a user: {fault}")
         if name in self._document.users:
             return _wrong(f"the user {name!r} does not log in with this certificate")
         return self._admitted(name, request, guest=self._guest_login(section.role, "certificates"))
@@ -506,9 +515,14 @@ class Gate:
         except TokenError as error:
             if error.is_over:
                 return LoginRefused("expired", str(error), str(error))
+            if error.lacks_audience:  # any service that had received such a token could log in with it
+                return LoginRefused("login", _NO_AUDIENCE, _NO_AUDIENCE)
             return _wrong(str(error))
         user = self._document.users.get(holder.user)
         if user is None:
+            if fault := unlisted_name_error(holder.user):
+                reason = f"the token's {holder.user[:64]!r} cannot be the name of a user: {fault}"
+                return LoginRefused("login", reason, reason)
             roles = list(dict.fromkeys(role for role in holder.roles if role in self._document.roles))
             if len(roles) != 1:
                 return _wrong(f"the token names {len(roles)} roles of the file, and not one; see `tokens.roles`")
@@ -547,9 +561,7 @@ class Gate:
     def _guest(
         self, user: str, guest: GuestLogin, request: LoginRequest, ends_ms: int | None = None
     ) -> LoggedIn | LoginRefused:
-        """Admit a user who is not in the users file, if the name is valid and the role exists."""
-        if not _is_name(user):
-            return _wrong(f"{user[:64]!r} cannot be the name of a user")
+        """Admit a user who is not in the users file, if the role exists."""
         if guest.role not in self._document.roles:
             return _wrong(f"the file has no role {guest.role[:64]!r}")
         return self._admitted(user, request, ends_ms, guest)

@@ -13,7 +13,7 @@ from cluster.wire.groups import MARK, group_of
 from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX, SHARED_PREFIX
 
 NAME: Final = re.compile(r"[A-Za-z0-9._@:|-]{1,64}")
-"""Role names, and the user names that a token or the external user directory may assert."""
+"""Role names, and the user names that are sent to the external user directory."""
 NAME_RULE: Final = "a name has 1 to 64 letters, digits, dots, hyphens, _, @, : and |"
 USER_NAME_BYTES: Final = 256
 INTERNAL_USER: Final = "kittiwake"
@@ -34,6 +34,16 @@ def user_name_error(name: str) -> str:
     if not name.isprintable() or not 1 <= len(name.encode()) <= USER_NAME_BYTES:
         return f"a user name has 1 to {USER_NAME_BYTES} bytes of printable text"
     return "this name is reserved for the cluster" if name in RESERVED_NAMES else ""
+
+
+def unlisted_name_error(name: str) -> str:
+    """Return why a certificate or a token cannot admit this name without an entry in the users file, or "".
+
+    A role puts the name into topics, where `ana/x` would be among the topics of `ana`.
+    """
+    if error := user_name_error(name):
+        return error
+    return "" if is_topic_level(name) else "a name that is not in the users file must be without /, + and #"
 
 
 def is_topic_level(text: str) -> bool:

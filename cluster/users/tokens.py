@@ -61,11 +61,17 @@ class TokenHolder(NamedTuple):
 
 
 class TokenError(Exception):
-    """A token is invalid. `is_over` is true if its only fault is that it has expired."""
+    """A token is invalid.
 
-    def __init__(self, reason: str, *, is_over: bool = False) -> None:
+    Args:
+        is_over: Whether its only fault is that it has expired.
+        lacks_audience: Whether the issuer has signed it, but for no audience.
+    """
+
+    def __init__(self, reason: str, *, is_over: bool = False, lacks_audience: bool = False) -> None:
         super().__init__(reason)
         self.is_over = is_over
+        self.lacks_audience = lacks_audience
 
 
 class TokenValidator:
@@ -112,7 +118,9 @@ class TokenValidator:
         try:
             claims, key = self._claims(token)
         except Exception as error:  # untrusted input, so any exception means an invalid token
-            raise TokenError(f"the token is not valid: {error}") from error
+            # PyJWT checks the claims only after the signature.
+            lacks_audience = isinstance(error, self._jwt.MissingRequiredClaimError) and error.claim == "aud"
+            raise TokenError(f"the token is not valid: {error}", lacks_audience=lacks_audience) from error
         now_s = now_ms / 1000
         for name in ("nbf", "iat"):
             if name in claims and _seconds(claims, name) > now_s + SLACK_S:

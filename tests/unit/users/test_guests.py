@@ -58,7 +58,7 @@ def test_a_token_must_name_one_role_and_a_name() -> None:
         reason = f"the token names {count} roles of the file, and not one; see `tokens.roles`"
         assert wrong(made.login(request("", token(role=role)), NOW)) == reason
     for name in ("a/b", "#", "kittiwake", ""):
-        assert "cannot be the name of a user" in wrong(made.login(request("", token(sub=name)), NOW))
+        assert "cannot be the name of a user" in made.login(request("", token(sub=name)), NOW).reason
 
 
 def test_a_machine_without_pyjwt_refuses_tokens_and_explains_why(monkeypatch: pytest.MonkeyPatch) -> None:
