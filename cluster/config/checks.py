@@ -137,7 +137,7 @@ def _wrong_network(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
     if lanes.tls is not None and any(one.tls and one.tls.client_ca == lanes.tls.ca for one in config.ports.values()):
         yield ("lanes.tls.ca", "this CA also signs clients; `kittiwake tls new --lanes` creates a separate one")
     stays_local = config.ray.lane_host is not None and is_loopback(config.ray.lane_host)
-    if guarded and config.is_detached and lanes.tls is None and not lanes.insecure and not stays_local:
+    if guarded and config.ray.address is not None and lanes.tls is None and not lanes.insecure and not stays_local:
         yield (
             "lanes.tls",
             "readings and users would cross the network without TLS: set lanes.tls "
@@ -151,6 +151,12 @@ def _wrong_network(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
             "set metrics.token_file, or metrics.insecure to true to accept that",
         )
     for key, server, tls in (("web", config.web, config.web_tls), ("ngsi", config.ngsi, config.ngsi.tls)):
+        for name in ("client_ca", "client_crl"):
+            if guarded and getattr(server.tls, name, None) is not None:
+                yield (
+                    f"{key}.tls.{name}",
+                    "this port asks no client for a certificate; delete the key, and use logins",
+                )
         if guarded and not is_loopback(server.host) and tls is None and server.insecure is None:
             yield (
                 f"{key}.host",

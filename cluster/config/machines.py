@@ -61,8 +61,8 @@ class LaneSettings(Settings, frozen=True):
     tls new --lanes` creates them.
     ports: The ports that cluster processes listen on for each other, such as `7500-7599`, for use in firewall rules.
     Each process on a machine needs one port, and the check of a broken path another. null uses any free port.
-    insecure: true allows unencrypted connections between machines. Otherwise a cluster with both `store.url` and
-    `ray.address` requires `tls`.
+    insecure: true allows unencrypted connections between machines. Otherwise a cluster with `ray.address`
+    requires `tls`.
     """
 
     tls: LaneTls | None = None

@@ -34,7 +34,7 @@ def config_warnings(site: LocalUplink, defined: Collection[str] = ()) -> list[st
     """Return the warnings, each with its key. `defined` names the conditions that were defined at run time."""
     config = site.config
     found = (*_of_filters(site, defined), *_of_pipeline(config), *_of_extras(config), *_of_open_files(config))
-    found += (*_of_memory(config), *_of_quotas(config), *_of_placement(config), *_of_http_tls(config))
+    found += (*_of_memory(config), *_of_quotas(config), *_of_placement(config))
     found += (*_of_client_trust(config),)
     return [f"{key}: {warning}" for key, warning in found]
 
@@ -63,13 +63,6 @@ def _of_placement(config: Config) -> Iterator[tuple[str, str]]:
         with contextlib.suppress(KittiwakeError):  # an invalid policy is reported where it is used
             if (workers := load_policy(config.autoscaler).layers.worker) and workers.max_replicas > 1:
                 yield "processes.placement", "`shared` allows one process, so the policy can add no worker; use auto"
-
-
-def _of_http_tls(config: Config) -> Iterator[tuple[str, str]]:
-    for section, tls in (("web", config.web.tls), ("ngsi", config.ngsi.tls)):
-        for key in ("client_ca", "client_crl"):
-            if getattr(tls, key, None) is not None:
-                yield f"{section}.tls.{key}", "it is ignored: this port asks no client for a certificate"
 
 
 def _of_quotas(config: Config) -> Iterator[tuple[str, str]]:

@@ -122,9 +122,9 @@ def test_a_bad_renewal_is_no_fault_while_the_server_keeps_its_certificate(tmp_pa
 def test_each_setting_with_certificates_is_watched_or_admits_no_client():
     found = {".".join(keys) for keys in file_keys(Config) if keys[-1] in ("certificate", "ca", "client_ca")}
     ports = {f"{port}.tls.{key}" for port in ("client_port", "mqtt.listeners") for key in ("certificate", "client_ca")}
-    ignored = {"web.tls.client_ca", "ngsi.tls.client_ca"}
+    refused = {"web.tls.client_ca", "ngsi.tls.client_ca"}
     outgoing = {"lanes.tls.ca", "lanes.tls.certificate", "ngsi.ca"}
-    assert found - ports - ignored - outgoing == {"web.tls.certificate", "ngsi.tls.certificate", "web.ca"}
+    assert found - ports - refused - outgoing == {"web.tls.certificate", "ngsi.tls.certificate", "web.ca"}
 
 
 @conversation

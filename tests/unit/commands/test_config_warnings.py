@@ -66,10 +66,11 @@ def test_an_ipv6_address_is_printed_in_brackets():
 
 
 @pytest.mark.parametrize("section", ["web", "ngsi"])
-def test_an_http_port_ignores_client_certificates(tmp_path, section):
-    CliRunner().invoke(main, ["tls", "new", "localhost", "--directory", str(tmp_path)])
-    text = f"{section}: {{tls: {{certificate: server.pem, key: server.key, client_ca: ca.pem}}}}"
-    assert f"warning: {section}.tls.client_ca: it is ignored" in checked(tmp_path, text)
+def test_an_http_port_refuses_an_authority_for_clients_that_it_would_not_check(section):
+    settings = {section: {"tls": {"certificate": "server.pem", "key": "server.key", "client_ca": "ca.pem"}}}
+    with pytest.raises(ConfigError, match=rf"{section}\.tls\.client_ca: this port asks no client for a certificate"):
+        config_from(settings)
+    config_from(settings, guarded=False)  # as when a running cluster is stopped or backed up
 
 
 @pytest.mark.parametrize(("key", "meant"), [("retained", "valid"), ("rules", "conditions or folding")])

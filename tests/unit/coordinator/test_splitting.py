@@ -51,7 +51,7 @@ def test_the_configuration_decides_how_a_cluster_starts(placement, sections, exp
 
 def test_a_fixed_shared_placement_is_refused_on_several_machines():
     with pytest.raises(ConfigError, match=r"processes\.placement"):
-        config_from({"processes": {"placement": "shared"}, "ray": {"address": "auto"}})
+        config_from({"processes": {"placement": "shared"}, "ray": {"address": "auto", "lane_host": "127.0.0.1"}})
 
 
 def test_the_state_of_an_earlier_release_opens():

@@ -191,7 +191,12 @@ def test_wrong_settings_are_refused(document, message):
     ("shared", "ray", "ping_ms"), [(True, "auto", 750), (True, None, 10_000), (False, "auto", 10_000)]
 )
 def test_sdk_clients_are_pinged_often_only_if_another_machine_can_serve_them(shared, ray, ping_ms):
-    assert config_from({"client_port": {"shared": shared}, "ray": {"address": ray}}).client_ping_ms == ping_ms
+    assert (
+        config_from(
+            {"client_port": {"shared": shared}, "ray": {"address": ray, "lane_host": "127.0.0.1"}}
+        ).client_ping_ms
+        == ping_ms
+    )
 
 
 @pytest.mark.full

@@ -118,7 +118,7 @@ async def test_near_deadlines_need_ticks(tmp_path):
         {"timing": {"role_heartbeat_ms": 100}},
         {"timing": {"client_ping_ms": 750}},
         {"metrics": {"interval_ms": 500}},
-        {"ray": {"address": "auto"}},
+        {"ray": {"address": "auto"}, "lanes": {"insecure": True}},
     ],
 )
 def test_short_intervals_and_several_machines_rule_out_idling(sections):

@@ -130,8 +130,8 @@ def everything(folder):
             "yard": "exists lat then when within(lat, lon, @areas/yard.wkt#1) per van",
             "zones": {"filter": "exists lat then when in_zone(lat, lon, @'areas/yard.wkt') per van"},
         },
-        "ngsi": {"ca": "ca.pem", "tls": tls},
-        "web": {"port": 0, "ca": "ca.pem", "limits": "limits.yaml", "outline": "outline.json", "tls": tls, **login},
+        "ngsi": {"ca": "ca.pem", "tls": pair},
+        "web": {"port": 0, "ca": "ca.pem", "limits": "limits.yaml", "outline": "outline.json", "tls": pair, **login},
         "pipeline": {"to": "lake", "supervised": False, "postgres": {"url_file": "postgres.url"}},
         "sinks": {kind: {**sink, kind: one, "enabled": kind != "kafka"} for kind, one in sinks.items()},
         "upstream": {"url": f"kittiwakes://{closed}", "ca": "ca.pem", **pair, **login},
@@ -152,7 +152,9 @@ def test_the_backup_of_a_cluster_with_every_file_serves_on_an_empty_host(tmp_pat
     (old := tmp_path / "old").mkdir()
     settings = everything(old)
     unused = {".".join(one) for one in FILE_KEYS if not has(settings, one)}
-    assert unused == {"output.credentials_file", "pipeline.credentials_file", "store.password_file"}  # switched off
+    switched_off = {"output.credentials_file", "pipeline.credentials_file", "store.password_file"}
+    refused = {f"{server}.tls.{key}" for server in ("web", "ngsi") for key in ("client_ca", "client_crl")}
+    assert unused == switched_off | refused
     (old / "broker.yaml").write_text(json.dumps(settings))
     result = kittiwake("backup", str(tmp_path / "b.zip"), "--config", str(old / "broker.yaml"))
     assert result.exit_code == 0, result.stderr

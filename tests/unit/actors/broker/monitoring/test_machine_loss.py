@@ -152,7 +152,9 @@ def test_a_single_machine_may_not_be_lost():
     assert list(loss_risks(Config(), {})) == ["one_machine"]
 
 
-def test_a_store_on_several_machines_needs_encrypted_lanes():
+def test_several_machines_need_encrypted_lanes_with_or_without_a_store():
+    with pytest.raises(ConfigError, match=r"lanes\.tls: .* lanes\.insecure: true"):
+        config_from({"ray": {"address": "auto"}})
     with pytest.raises(ConfigError, match=r"lanes\.tls: .* lanes\.insecure: true"):
         config_from(SETTINGS | {"lanes": {}})
     config_from(SETTINGS | {"lanes": {}, "ray": {"address": "auto", "lane_host": "127.0.0.1"}})
