@@ -41,7 +41,7 @@ class OlderValues(msgspec.Struct, array_like=True, tag=2):
     sequences: list[int]
 
 
-class Original(msgspec.Struct, frozen=True, array_like=True):
+class MemberIdentity(msgspec.Struct, frozen=True, array_like=True):
     """Identifies a member of a shared group at whichever connection point it is."""
 
     name: int  # `GroupMember.name`
@@ -57,7 +57,7 @@ class Leaver(msgspec.Struct, frozen=True, array_like=True):
     client_id: str
     cause: Deletion | None
     """Under which cause to count the messages that no other member can take; None if their deletion is no loss."""
-    copy_of: Original | None = None
+    copy_of: MemberIdentity | None = None
     """Set if only the copy of a moving member has ended."""
 
 

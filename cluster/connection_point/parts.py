@@ -26,7 +26,7 @@ from cluster.connection_point.durable_lifecycle.groups import GroupRelay
 from cluster.connection_point.durable_lifecycle.retiring import SinkBarriers
 from cluster.connection_point.filters.filter_quota import FilterQuotas
 from cluster.connection_point.hand_back.holder import Holder
-from cluster.connection_point.hand_back.leavers import Leavers
+from cluster.connection_point.hand_back.leavers import LeavingMembers
 from cluster.connection_point.hand_back.takers import Takers
 from cluster.connection_point.interest.tracker import InterestTracker
 from cluster.connection_point.journal import RemovePublisher
@@ -292,7 +292,7 @@ class Parts:
         run_tokens = self.run_tokens = RunTokens(table, out, journal)
         self.deletions = Deletions(counters, connections.loss_log)
         self.holder = Holder(config, clock, membership, channel, journal, self.deletions)
-        leavers = self.leavers = Leavers(clock, table, changes, self.holder, view_barrier.after)
+        leavers = self.leavers = LeavingMembers(clock, table, changes, self.holder, view_barrier.after)
         self.takers = Takers(table, channel, journal)
         reader_wait_ms = connections.stall_ms if config.durable.await_readers else lambda _: 0
         durable_sessions = self.durable_sessions = DurableSessions(

@@ -17,7 +17,7 @@ from cluster.connection_point.delivery.notification_writer import NotificationWr
 from cluster.connection_point.delivery.prompt_subscribers import PromptSubscribers
 from cluster.connection_point.delivery.run_tokens import RunTokens, Token, tokens_of
 from cluster.connection_point.delivery.split_messages import SplitMessages, is_mqtt_subscriber
-from cluster.connection_point.hand_back.leavers import FormerMember, Leavers
+from cluster.connection_point.hand_back.leavers import FormerMember, LeavingMembers
 from cluster.connection_point.journal import Journal, RemovePublisher, SaveWatermarks
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.queue import deduplication
@@ -70,7 +70,7 @@ class NotificationIntake:
         replays: Replays,
         writer: NotificationWriter,
         prompt: PromptSubscribers,
-        leavers: Leavers,
+        leavers: LeavingMembers,
         rule_keys: int,
     ) -> None:
         self.rule_keys = rule_keys  # the most keys in one rule, which bounds a burst of its results

@@ -18,7 +18,7 @@ from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable_lifecycle.deadlines import Deadlines
 from cluster.connection_point.durable_lifecycle.expected_readers import ExpectedReaders
 from cluster.connection_point.filters.context_filters import ContextFilters
-from cluster.connection_point.hand_back.leavers import Leavers
+from cluster.connection_point.hand_back.leavers import LeavingMembers
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.handover import Handovers
@@ -85,7 +85,7 @@ class DurableSessions:
         tokens: RunTokens,
         readers: ExpectedReaders,
         deletions: Deletions,
-        leavers: Leavers,
+        leavers: LeavingMembers,
     ) -> None:
         self._leavers = leavers
         self._tokens = tokens

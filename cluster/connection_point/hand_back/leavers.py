@@ -21,7 +21,7 @@ import msgspec
 from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.hand_back.holder import Holder
-from cluster.connection_point.notes import Leaver, Original
+from cluster.connection_point.notes import Leaver, MemberIdentity
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.marks import matches_of
 from cluster.connection_point.routing.changes import PendingChanges
@@ -70,7 +70,7 @@ class FormerMember:
         return session
 
 
-class Leavers:
+class LeavingMembers:
     """Hands back the messages of leaving members.
 
     Args:
@@ -230,7 +230,9 @@ def _leavers_of(session: Session, numbers: Collection[int], cause: Deletion) -> 
             continue
         if session.residence.is_arriving:
             instance = session.instance if session.durable is None else None  # a durable copy gets it with the cut
-            leavers[number] = Leaver(member.group, session.client_id, None, Original(member.name, number, instance))
+            leavers[number] = Leaver(
+                member.group, session.client_id, None, MemberIdentity(member.name, number, instance)
+            )
         else:
             leavers[number] = Leaver(member.group, session.client_id, cause)
     return leavers

@@ -15,7 +15,7 @@ from typing import Protocol
 from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.loss_log import DROPPED
-from cluster.connection_point.hand_back.leavers import Leavers
+from cluster.connection_point.hand_back.leavers import LeavingMembers
 from cluster.connection_point.migration.handover import STEP_MS
 from cluster.connection_point.mqtt.will import Will
 from cluster.connection_point.mqtt.wills import Wills
@@ -59,7 +59,7 @@ class ConnectionRelease:
         intake: PublicationIntake,
         wills: Wills,
         clocks: ClockSync,
-        leavers: Leavers,
+        leavers: LeavingMembers,
     ) -> None:
         self._leavers = leavers
         self._clock = clock

@@ -6,7 +6,7 @@ import msgspec
 
 from cluster.connection_point.clients.drop_reports import DropReports
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
-from cluster.connection_point.hand_back.leavers import Leavers
+from cluster.connection_point.hand_back.leavers import LeavingMembers
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.queue.interface import HeldSubscription
@@ -54,7 +54,7 @@ class SubscriptionIntake:
         rule_runner: RuleRunner,
         contexts: ContextSwitching,
         replays: Replays,
-        leavers: Leavers,
+        leavers: LeavingMembers,
     ) -> None:
         self._leavers = leavers
         self._replays = replays
