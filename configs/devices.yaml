@@ -9,11 +9,9 @@ mqtt:
     - preset: tasmota
     - preset: owntracks
     - preset: sensor.community
-    - {preset: fiware, split: true}  # one publication for each reading of a message
+    - preset: fiware
     - preset: homie
-    - {preset: telegraf, split: true}
+    - preset: telegraf
     - preset: shelly
-    - {topic: "senml/#", split: true}
-    - {topic: "spBv1.0/#", split: true}  # alarms see every metric; history has `historical == true`
     - preset: esphome  # last, because it takes every `+/status` and `+/debug` that no earlier entry matches
   # devices: sensors.csv  # positions of fixed sensors, in the columns station, lat and lon

@@ -53,7 +53,7 @@ def test_only_the_readings_of_a_programmed_device_count_as_readings():
 
 def test_the_settings_for_telegraf_and_sparkplug_fit_the_broker():
     *_, telegraf, sparkplug = (yaml.safe_load(block) for block in blocks(SOFTWARE, "yaml"))
-    assert all(config_from(one).mqtt.payloads[0].split for one in (telegraf, sparkplug))
+    assert [config_from(one).mqtt.payloads[0].split for one in (telegraf, sparkplug)] == [True, False]
     (consumer,) = tomllib.loads(*blocks(SOFTWARE, "toml"))["inputs"]["mqtt_consumer"]
     assert consumer["max_undelivered_messages"] == config_from({}).mqtt.in_flight_messages
 
