@@ -69,8 +69,7 @@ _REFUSED = Reason.NOT_AUTHORIZED, ""
 """The reply to a client that publishes to a reserved topic."""
 
 _ASSIGNED_ID = re.compile(r"mqtt-[0-9a-f]{13,16}")  # as in `login.py`; a MAC address is shorter
-_UNIX_TIME = rb"(1[7-9]|2[01])\d{8}(\d{3}){0,3}"  # from 2023 to 2039, in s, ms, us or ns
-_TIME = re.compile(rb"(?<![\w.-])(%b|\d{4}-\d\d-\d\d([T ]\d\d:\d\d(:\d\d)?)?)(\.\d+)?(Z|\b)" % _UNIX_TIME)
+_TIME = re.compile(rb"(?<![\w.-])\d{4}-\d\d-\d\d([T ]\d\d:\d\d(:\d\d)?)?(\.\d+)?(Z|\b)")
 _WORD_START = rb"(?:(?<![A-Za-z])|(?<=[a-z])(?=[A-Z]))"  # as in `boot_count` and `bdSeq`, but not in `account`
 _LABEL = rb"(?i:seq|sequence|count|boot|uptime|time|timestamp|ts(?! ))(?:_m?s)?"  # "ts 1" may be a sensor
 _LABELLED = re.compile(rb'(%b%b"?[ :=]{1,3})("[^"]{0,20}\d:\d\d[^"]{0,20}"|"?\d+(\.\d+)?\b)' % (_WORD_START, _LABEL))
@@ -82,7 +81,7 @@ def digest_of_will(user: str, client_id: str, publication: bytes) -> bytes:
     attributes, name = msgspec.msgpack.decode(publication), client_id.rpartition("/")[2]
     topic, will = attributes["topic"], take_content(attributes) or Content()
     texts = [will.payload, *("=".join(pair).encode() for pair in will.user_property)]
-    # Any other number may be a device's, and so may a time if it is the client id.
+    # Any other number may be a device's, even if it looks like a Unix time. So may a date, if it is the client id.
     texts = [one if name.encode() in one else _LABELLED.sub(b"\\1\0", _TIME.sub(b"\0", one)) for one in texts]
     rest = msgspec.structs.replace(will, about=None, payload=b"", user_property=())  # a restart can change `about`
     lasting = texts, rest, bool(_ASSIGNED_ID.fullmatch(name))

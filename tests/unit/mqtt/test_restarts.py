@@ -172,6 +172,7 @@ SLEEPERS = {
     "retained": ("dev1", b"dev1", "dev2", b"dev2", True),
     "only the sleeper has an id": ("", b"offline", "dev2", b"offline", False),
     "ids that resemble times": ("1767000001", b"1767000001", "1767000002", b"1767000002", False),
+    "names that resemble times": ("", b'{"chip": 1812345678}', "", b'{"chip": 2098765432}', False),
 }
 
 
@@ -220,7 +221,8 @@ def test_devices_on_one_will_topic_are_recognised_although_their_wills_have_time
 @pytest.mark.parametrize(
     ("first", "second", "is_same"),
     [
-        (b"a 1767000000", b"a 1767000031.25", True),
+        (b"a 1767000000", b"a 1767000031.25", False),
+        (b'{"chip": 1812345678}', b'{"chip": 2098765432}', False),
         (b'{"ts":1767000000123}', b'{"ts":1767000031456}', True),
         (b"a,2026-12-31T23:59:59.5Z,off", b"a,2027-01-01T00:00:30Z,off", True),
         (b"a 2026-12-31 23:59:59+01:00", b"a 2027-01-01 00:00:30+01:00", True),
