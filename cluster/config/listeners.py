@@ -194,7 +194,8 @@ class MqttSettings(Settings, frozen=True):
     from the broker's own host need no entry, except behind a proxy on that host.
     where: The first topic level that introduces a content filter, as in `where/no2 > 40/air/#`. An empty string
     disables this prefix.
-    filter_suffix: Whether `?` in a subscription can start a content filter, as in `air/28?no2 > 40`.
+    filter_suffix: What `?` means in a subscription such as `shop/item?id=5`. With true, it starts a content filter.
+    With false, it is part of the topic. With `both`, the subscription gets the messages of either meaning.
     payloads: Rules for converting payloads to attributes, each like `{preset: tasmota}` or
     `{topic: "air/{station}", root: data, numbers: true}`. The first rule whose `topic` matches applies. Without a rule,
     the broker detects the format.
@@ -206,7 +207,8 @@ class MqttSettings(Settings, frozen=True):
     null allows any.
     sys_interval_s: Interval between updates of the statistics under `$SYS/broker/`.
     will_hold_s: How long the will of a device waits if the broker has disconnected the device to move it, or by a
-    crash or restart. The will is dropped if the device returns in time. With 0, a stop publishes all wills.
+    crash or restart. The will is dropped if the device returns in time. A hold of 30 s or more grows by the length of
+    an outage, up to 130 s. With 0, a stop publishes all wills.
     topic_aliases: The number of topic aliases offered to each MQTT 5 publisher. Paho Java 1.2.5 uses them wrongly after
     a reconnect, and then cannot publish any more.
     in_flight_messages: Maximum unacknowledged QoS 1 and 2 messages sent to one subscriber. An MQTT 5 client's Receive
@@ -225,7 +227,7 @@ class MqttSettings(Settings, frozen=True):
     keep_alive_s_max: Annotated[int, Meta(ge=1, le=65_535)] | None = None
     sys_interval_s: Annotated[int, Meta(ge=1)] = 10
     listeners: list[MqttListener] = []
-    filter_suffix: bool = True
+    filter_suffix: bool | Literal["both"] = "both"
     devices: File | MqttDevices | None = None
     will_hold_s: Annotated[int, Meta(ge=0, le=600)] = 30
     topic_aliases: Annotated[int, Meta(ge=0, le=100)] = 0

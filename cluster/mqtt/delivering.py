@@ -27,7 +27,7 @@ from cluster.mqtt.payloads import message_of, tests_metrics
 from cluster.mqtt.plain_delivery import PlainPackets, plain_packets, retained_packets
 from cluster.mqtt.rule_results import result_content, result_topic, skip_notice
 from cluster.mqtt.subscribing import MqttSubscription, Subscribing
-from cluster.mqtt.topics import BROKER_TOPICS, is_reserved, is_topic, topic_matches, topic_of_client
+from cluster.mqtt.topics import BROKER_TOPICS, is_reserved, is_topic, topic_of_client
 from cluster.wire.codec import decode
 from cluster.wire.columns import UINT32, UINT64, cut, unpack
 from cluster.wire.content import Content, take_content
@@ -277,8 +277,7 @@ class Delivering:
             subscription = self._receiver(number, position)
             if subscription is None or (subscription.options.no_local and publisher == self._link.client_id):
                 continue
-            topics = subscription.parsed.topic_filter
-            if topics != topic and not topic_matches(topics, topic):
+            if not subscription.parsed.has_topic(topic):
                 continue
             matching = copies.setdefault(subscription.copy_name(self._link.separate_copies), [])
             if all(one.parsed.text != subscription.parsed.text for one in matching):

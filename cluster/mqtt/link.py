@@ -1,5 +1,7 @@
 """The state that the parts of one MQTT connection share: output buffers and negotiated settings."""
 
+from typing import Literal
+
 import msgspec
 
 from cluster.helpers.empty import NO_LIST
@@ -39,8 +41,8 @@ class MqttSettings(msgspec.Struct, frozen=True, kw_only=True):
     string_bytes: int = 65_536  # the maximum size of one string attribute
     partial_packet_ms: int = 60_000
     """How long a client may send nothing in the middle of a packet."""
-    filter_suffix: bool = True
-    """Whether `?` in a topic filter can start a content filter."""
+    filter_suffix: bool | Literal["both"] = "both"
+    """Whether `?` in a topic filter can start a content filter. With "both", it is also part of the topic."""
     where: str = "where"
     """The keyword that starts a topic filter with a content filter, as in `where/FILTER/TOPICS`; "" disables it."""
     expiry_s_max: int = 30 * 86_400

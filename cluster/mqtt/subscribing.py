@@ -260,6 +260,8 @@ class Subscribing:
             self._send_subscribe(ack, subscription, carried, retained=retained)
             return
         is_same = (former.parsed, former.options, former.identifier) == (parsed, options, identifier)
+        # The stored filter of a resumed session may have been built under another `mqtt.filter_suffix`.
+        is_same = is_same and not (former.is_resumed and "?" in parsed.text)
         if not is_same or not former.is_open or parsed.rule or parsed.is_flag:  # restart a rule, or resend a flag
             subscription = MqttSubscription(former.number, parsed, options, identifier, former)
             self.by_text[parsed.text] = subscription
@@ -322,7 +324,9 @@ class Subscribing:
         named: dict[str, list[MqttSubscription]] = {text: [] for text in packet.topic_filters}
         for subscription in self.by_text.values():
             for text in subscription.parsed.ended_by:
-                if text in named:
+                # A client that has both `item` and `item?id=5` may mean them as two topics.
+                is_other = subscription.parsed.literal and text != subscription.parsed.text and text in self.by_text
+                if text in named and not is_other:
                     named[text].append(subscription)
         checked = chunk_size(map(len, packet.topic_filters))
         for text in packet.topic_filters:

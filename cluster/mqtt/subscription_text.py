@@ -8,14 +8,16 @@ MQTT has no field for a content filter, and client libraries differ in what they
     air/28?no2 > 40         A suffix, as in EMQX. EMQX's own form `room=A&no2>40` is accepted too.
     $where: no2 > 40        An MQTT 5 user property, which applies to all topic filters in the SUBSCRIBE.
 
-A `?` is also an ordinary character in topics, as in `Door open?`. Text after a `?` that does not parse is therefore
-part of the topic, unless it looks like a mistyped filter.
+A `?` is also an ordinary character in topics, as in `Door open?` and `shop/item?id=5`. By default, a subscription with
+a suffix therefore has both meanings: it also matches the *literal* topic filter, in which the `?` is part of a topic.
+Text after a `?` that does not parse has only that meaning.
 
 If several are used, all must match. One of the filters may end with `then` and a rule, and the text may start with
 `$share/GROUP/`. The whole text identifies the subscription, so a different filter creates a different subscription.
 """
 
 import re
+from typing import Literal
 from urllib.parse import unquote
 
 import msgspec
@@ -39,6 +41,7 @@ from cluster.mqtt.topics import (
     filter_of_topics,
     has_exact_filter,
     is_topic,
+    topic_matches,
 )
 from cluster.wire.results import CLIENT_EVENTS, NAME_ATTRIBUTE, SCOPE_ATTRIBUTE
 
@@ -47,6 +50,9 @@ WHERE = "where"
 
 SHARED = "$share/"
 WHERE_PROPERTY = "$where"
+
+LITERAL_SHARE = 4
+"""A filter has a literal meaning too only if its text fits this many times into `filters.text_bytes`."""
 
 _ONE_TOPIC = re.compile(r"[^$?+#]+")
 """Matches the usual subscription: a topic that needs no parsing, unless it has a special first level."""
@@ -83,6 +89,14 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     """A warning that the text after a `?` may not mean what the client intended, or ""."""
     past: Past | None = None
     """The subscription's `since` or `warm` clause."""
+    literal: str = ""
+    """The topic filter with its `?FILTER` suffix, if the subscription also matches that as it is written, or ""."""
+
+    def has_topic(self, topic: str) -> bool:
+        """Return whether a topic matches exactly. `filter` can match a few more."""
+        if topic == self.topic_filter or topic_matches(self.topic_filter, topic):
+            return True
+        return bool(self.literal) and topic_matches(self.literal, topic)
 
     @property
     def takes_retained(self) -> bool:
@@ -101,19 +115,28 @@ class TopicSubscription(msgspec.Struct, frozen=True):
         return (self.text,) if self.echo or plain == self.text else (self.text, plain)
 
 
+class _Suffix(msgspec.Struct, frozen=True):
+    """What the `?` of a topic filter means. The fields other than `condition` are those of `TopicSubscription`."""
+
+    topic_filter: str
+    condition: tuple[Tree, str, Past | None] | None = None  # as from `_filter_and_rule`; None without a filter
+    warning: str = ""
+    literal: str = ""
+
+
 def read_subscription(
     text: str,
     properties: Properties,
     *,
     where: str = WHERE,
-    behind_topics: bool = True,
+    behind_topics: bool | Literal["both"] = True,
     limits: FilterLimits = DEFAULT_LIMITS,
 ) -> TopicSubscription:
     """Parse one topic filter of a SUBSCRIBE.
 
     Args:
         where: The first topic level that introduces a content filter; "" disables that syntax.
-        behind_topics: Whether `?` introduces a content filter.
+        behind_topics: Whether `?` introduces a content filter. With "both", it is also part of the topic.
 
     Raises:
         ViolationError: The topic filter is malformed, which closes the connection.
@@ -123,7 +146,7 @@ def read_subscription(
         return TopicSubscription(text, text, tree.Comparison("topic", "==", text))
     group, asked = _shared(text)
     conditions = []
-    echo = warning = ""
+    echo = ""
     if where and asked.startswith(where + "/"):
         written, _, rest = asked[len(where) + 1 :].partition("/")
         if not rest:
@@ -131,24 +154,8 @@ def read_subscription(
         conditions.append(_before_topics(written, rest, limits))
         # The prefix is echoed as the client wrote it, not decoded, so that the client's own topic matching accepts it.
         echo, asked = f"{where}/{written}/", rest
-    if behind_topics and (question_mark := _SUFFIX.search(asked)):
-        topics, suffix = asked[: question_mark.start()], asked[question_mark.end() :]
-        try:
-            condition, warning = _behind_topics(suffix, limits)
-            conditions.append(condition)
-        except FilterError as error:
-            # The text may be an ordinary topic that contains a `?`. The error stands if the text exceeded a limit,
-            # looks like a filter, or is not a valid topic filter either.
-            if error.limit is not None or _LIKE_A_FILTER.search(suffix) or topic_pattern_fault(asked):
-                raise
-            warning = f"treated as a plain topic, because the text after ? is not a filter: {error}"
-        else:
-            if not topics:
-                raise FilterError("a filter behind a ? needs topics before it; # are all")
-            asked = topics
-    # For example `air/#?`. The check below would close the connection, whereas this refuses one subscription.
-    elif behind_topics and "?" in asked and topic_pattern_fault(asked):
-        raise FilterError("a filter is missing after the ?")
+    suffix = _read_suffix(asked, limits, has_both=behind_topics == "both") if behind_topics else _Suffix(asked)
+    asked = suffix.topic_filter
     check_topic_filter(asked)
     # Each property is parsed within its own limits, so their total is bounded before any of them is parsed.
     values = [value for name, value in properties.user_property if name == WHERE_PROPERTY]
@@ -156,18 +163,55 @@ def read_subscription(
     if len(values) > 1 and sum(map(len, values)) > longest:
         raise FilterError(f"all {WHERE_PROPERTY} together have more than {longest} characters", limit=longest)
     conditions += [_filter_and_rule(value, limits) for value in values]
-    rules = [rule for _, rule, _ in conditions if rule]
-    pasts = [past for _, _, past in conditions if past is not None]
+    behind = [] if suffix.condition is None else [suffix.condition]
+    rules = [rule for _, rule, _ in conditions + behind if rule]
+    pasts = [past for _, _, past in conditions + behind if past is not None]
     if len(pasts) > 1 or (pasts and asked.startswith(SYSTEM_TOPICS)):
         raise FilterError("a subscription has one 'since' or 'warm', and none for $SYS")
     _check_combination(asked, group, rules)
-    if asked.startswith(WANTED_TOPICS) and (group or conditions or not is_topic(asked.removeprefix(WANTED_TOPICS))):
+    has_filter = bool(conditions or behind)
+    if asked.startswith(WANTED_TOPICS) and (group or has_filter or not is_topic(asked.removeprefix(WANTED_TOPICS))):
         raise FilterError(f"{WANTED_TOPICS} must be followed by one topic, without wildcards, a filter or a group")
-    joined = tree.all_of([filter_of_topics(asked), *(condition for condition, _, _ in conditions)])
+    # A rule sees its input before the topic is checked, so it takes the literal topics only if their filter is exact.
+    literal = suffix.literal if suffix.literal and (not rules or has_exact_filter(suffix.literal)) else ""
+    common = [condition for condition, _, _ in conditions]
+    topics, selected = filter_of_topics(asked), [condition for condition, _, _ in behind]
+    if literal:
+        topics, selected = tree.any_of([tree.all_of([topics, *selected]), filter_of_topics(literal)]), []
+    joined = tree.all_of([topics, *common, *selected])
     if asked.startswith(CLIENT_TOPICS):  # a condition's results reach only the filters that name it
         named = tree.comparison(NAME_ATTRIBUTE, "==", CLIENT_EVENTS)
         joined = tree.all_of([joined, named, tree.kind_test(SCOPE_ATTRIBUTE, "string")])
-    return TopicSubscription(text, asked, joined, group, echo, "".join(rules), warning, *pasts)
+    past = pasts[0] if pasts else None
+    return TopicSubscription(text, asked, joined, group, echo, "".join(rules), suffix.warning, past, literal)
+
+
+def _read_suffix(asked: str, limits: FilterLimits, *, has_both: bool) -> _Suffix:
+    """Split a `?FILTER` suffix off a topic filter. With `has_both`, the `?` may also be part of a topic."""
+    is_topic_filter = not topic_pattern_fault(asked)
+    if (question_mark := _SUFFIX.search(asked)) is None:
+        # For example `air/#?`. A malformed topic filter closes the connection, whereas this refuses one subscription.
+        if "?" in asked and not is_topic_filter:
+            raise FilterError("a filter is missing after the ?")
+        return _Suffix(asked)
+    # The broker's own topics have no `?`, except that a wanted flag repeats a device's topic.
+    may_be_literal = has_both and is_topic_filter and not asked.startswith((SYSTEM_TOPICS, CLIENT_TOPICS))
+    topics, text = asked[: question_mark.start()], asked[question_mark.end() :]
+    if may_be_literal and (not topics or asked.startswith(WANTED_TOPICS)):
+        return _Suffix(asked)
+    try:
+        condition, warning = _behind_topics(text, limits)
+    except FilterError as error:
+        is_mistyped = not may_be_literal and _LIKE_A_FILTER.search(text)
+        if error.limit is not None or is_mistyped or not is_topic_filter:
+            raise
+        return _Suffix(asked, warning=f"treated as a plain topic, because the text after ? is not a filter: {error}")
+    if not topics:
+        raise FilterError("a filter behind a ? needs topics before it; # are all")
+    _, rule, _ = condition
+    if may_be_literal and not rule and LITERAL_SHARE * len(asked.encode()) > limits.text_bytes:
+        return _Suffix(topics, condition, warning or "treated only as a filter, because it is too long for a topic too")
+    return _Suffix(topics, condition, warning, asked if may_be_literal and not rule else "")
 
 
 def _filter_and_rule(text: str, limits: FilterLimits, *, is_plain: bool = False) -> tuple[Tree, str, Past | None]:

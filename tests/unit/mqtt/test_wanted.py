@@ -42,7 +42,9 @@ def test_the_flag_follows_the_subscriptions_to_its_topic(version):
     assert (flags(site, truck), count(site, "sources")) == ([], 0)
 
 
-@pytest.mark.parametrize("text", ["$kittiwake/wanted/#", "$kittiwake/wanted/", f"{FLAG}?a > 1", f"$share/g/{FLAG}"])
+@pytest.mark.parametrize(
+    "text", ["$kittiwake/wanted/#", "$kittiwake/wanted/", f"where/a > 1/{FLAG}", f"$share/g/{FLAG}"]
+)
 def test_a_flag_names_one_topic(text):
     site = Site()
     (answer,) = [one for one in site.device("truck", text).came if isinstance(one, SubackPacket)]
