@@ -7,7 +7,7 @@ of its own in each store.
 import msgspec
 
 from cluster.connection_point.journal import Recovered, RemoveRetained, SaveRetained
-from cluster.messages.hand_back import GroupMessage
+from cluster.messages.hand_back import SharedMessage
 from cluster.messages.sessions import Deletion
 from cluster.wire.mqtt_state import WILL_BIT, DetachedPublication, GuestLogin, login_time_of
 
@@ -65,7 +65,7 @@ class ParcelNote(msgspec.Struct, array_like=True, tag=3):
     """Some of the messages that a member has left behind (`hand_back/`)."""
 
     leaver: Leaver
-    messages: list[GroupMessage]
+    messages: list[SharedMessage]
 
 
 type _Note = WillNote | OlderValues | ParcelNote

@@ -5,7 +5,7 @@ import msgspec
 from cluster.messages.subscriptions import GroupMember
 
 
-class GroupMessage(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class SharedMessage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A publication, or a split message, that one member of a shared group has to receive."""
 
     run: tuple[str, int, int]
@@ -47,7 +47,7 @@ class OfferMessages(msgspec.Struct, frozen=True, array_like=True, tag_field="con
     request: int
     subscription: int
     change: int
-    messages: list[GroupMessage]
+    messages: list[SharedMessage]
     is_overdue: bool
     """Whether they must be queued even if the queue is full, so that its policy applies."""
 

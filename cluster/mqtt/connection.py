@@ -32,7 +32,7 @@ from cluster.helpers.empty import NO_DEQUE
 from cluster.mqtt import link as link_limits
 from cluster.mqtt.delivering import Delivering
 from cluster.mqtt.encoding import encode_refusal
-from cluster.mqtt.exchanges import Exchanges, SharedMessage, WindowUse
+from cluster.mqtt.exchanges import Exchanges, SharedMatch, WindowUse
 from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.login import MqttLogin
 from cluster.mqtt.packets import (
@@ -185,7 +185,7 @@ class MqttConnection:
     def window_use(self) -> WindowUse:
         return self._exchanges.window_use()
 
-    def take_shared(self, numbers: Container[int]) -> tuple[list[SharedMessage], list[SharedMessage]]:
+    def take_shared(self, numbers: Container[int]) -> tuple[list[SharedMatch], list[SharedMatch]]:
         """Call `Exchanges.take_shared`."""
         return self._exchanges.take_shared(numbers)
 

@@ -19,8 +19,8 @@ import msgspec
 
 from cluster.errors import CodecError
 from cluster.language.evaluate import evaluate
-from cluster.messages.hand_back import GroupMessage
-from cluster.mqtt.exchanges import Exchanges, SharedMessage
+from cluster.messages.hand_back import SharedMessage
+from cluster.mqtt.exchanges import Exchanges, SharedMatch
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import NO_PROPERTIES, Properties, PublishPacket
 from cluster.mqtt.payloads import message_of, tests_metrics
@@ -112,13 +112,13 @@ class Delivering:
         """Send no more of a persistent session's messages for the groups that it has left. Its queue passes them on."""
         self._exchanges.withdraw_queued(lambda number: self._receiver(number, 0) is None)
 
-    def _shared_messages(self, frame: Notify, numbers: Sequence[int]) -> dict[int, list[SharedMessage]]:
+    def _shared_messages(self, frame: Notify, numbers: Sequence[int]) -> dict[int, list[SharedMatch]]:
         """Return the matches of shared subscriptions in a frame, by the index of their notification."""
         by_number = self._subscribing.by_number
         shared = [number for number in set(numbers) if number in by_number and by_number[number].parsed.group]
         if not shared:
             return {}
-        found: dict[int, list[SharedMessage]] = {}
+        found: dict[int, list[SharedMatch]] = {}
         hits = iter(numbers)
         for index, (message, count) in enumerate(zip(_messages_in(frame), unpack(UINT32, frame.matches), strict=True)):
             if matched := [(number, message) for number in islice(hits, count) if number in shared]:
@@ -126,8 +126,8 @@ class Delivering:
         return found
 
     def _shared_by_packet(
-        self, messages: Sequence[SharedMessage], packets: dict[str, PublishPacket]
-    ) -> dict[str, SharedMessage]:
+        self, messages: Sequence[SharedMatch], packets: dict[str, PublishPacket]
+    ) -> dict[str, SharedMatch]:
         """Find the packets of a notification's shared matches, and withhold those whose subscription is closing."""
         found = {}
         for one in messages:
@@ -317,10 +317,10 @@ def published_qos(publication: bytes) -> int:
     return _message(_attributes_of(publication), "")[1].qos
 
 
-def _messages_in(frame: Notify) -> Iterator[GroupMessage]:
+def _messages_in(frame: Notify) -> Iterator[SharedMessage]:
     runs = map(frame.runs.__getitem__, unpack(UINT32, frame.run))
     payloads = cut(frame.payload, unpack(UINT32, frame.lengths))
-    return map(GroupMessage, runs, unpack(UINT64, frame.sequence), payloads, strict=True)
+    return map(SharedMessage, runs, unpack(UINT64, frame.sequence), payloads, strict=True)
 
 
 def _shared_facts(frame: Notify | NotifyValid, index: int, run: int, attributes: dict[str, Any]) -> Facts | None:

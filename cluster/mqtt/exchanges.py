@@ -38,7 +38,7 @@ import numpy as np
 
 from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST, NO_SET
-from cluster.messages.hand_back import GroupMessage
+from cluster.messages.hand_back import SharedMessage
 from cluster.mqtt.encoding import encode, encode_publish
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import PacketType, PublishPacket, PubrelPacket
@@ -61,7 +61,7 @@ _QOS_2_ANSWERS = PacketType.PUBREC, PacketType.PUBCOMP
 _FIRST_ANSWER = {1: PacketType.PUBACK, 2: PacketType.PUBREC}
 
 
-type SharedMessage = tuple[int, GroupMessage]
+type SharedMatch = tuple[int, SharedMessage]
 """The number of a shared subscription, and a message that it has matched."""
 
 
@@ -77,10 +77,10 @@ class _OpenNotification(msgspec.Struct, gc=False):
     """
     packet_ids: tuple[int, ...] = ()
     """The packet identifiers of its completed deliveries, which stay reserved until the whole notification is done."""
-    shared: dict[int, SharedMessage] | None = None
+    shared: dict[int, SharedMatch] | None = None
     """The copies that could still pass to another member of their group. A split message can have several."""
 
-    def shared_as(self, copy: int) -> SharedMessage | None:
+    def shared_as(self, copy: int) -> SharedMatch | None:
         return None if self.shared is None else self.shared.get(copy)
 
     def bind(self, copy: int) -> None:
@@ -126,7 +126,7 @@ class Exchanges:
 
         Each entry is (packet, id of this copy of the notification, notification, time of queueing in µs).
         """
-        self._withheld: list[SharedMessage] = NO_LIST
+        self._withheld: list[SharedMatch] = NO_LIST
         """A clean session's messages that came after its UNSUBSCRIBE or DISCONNECT, until `take_shared`."""
         self._delivered: list[int] = NO_LIST
         """The session positions of fully delivered notifications, not yet reported to the connection point."""
@@ -212,7 +212,7 @@ class Exchanges:
     # Sending ------------------------------------------------------------------------------------------------------
 
     def send(
-        self, position: int, packets: Mapping[str, PublishPacket], shared: Mapping[str, SharedMessage] = NO_DICT
+        self, position: int, packets: Mapping[str, PublishPacket], shared: Mapping[str, SharedMatch] = NO_DICT
     ) -> None:
         """Send the PUBLISH packets of one notification. There may be none.
 
@@ -269,7 +269,7 @@ class Exchanges:
         return not self._queued and self._open < self.in_flight_max and len(self._sent) + self._open < IDENTIFIERS
 
     def send_plain_qos_1(
-        self, position: int, head: bytes, tail: bytes, copy: int, shared: SharedMessage | None = None
+        self, position: int, head: bytes, tail: bytes, copy: int, shared: SharedMatch | None = None
     ) -> None:
         """Send a notification's only packet, which lacks only its identifier. `has_capacity` must be true."""
         self._list_range()
@@ -401,13 +401,13 @@ class Exchanges:
 
     # Leaving a shared group -------------------------------------------------------------------------------------------
 
-    def withhold(self, message: SharedMessage) -> None:
+    def withhold(self, message: SharedMatch) -> None:
         """Keep a message that is not sent because the client is leaving its group."""
         if not self.is_persistent:  # whose queue still has the message when the connection point learns of that
             self._withheld = self._withheld or []
             self._withheld.append(message)
 
-    def withdraw_queued(self, is_leaving: Callable[[int], bool]) -> list[SharedMessage]:
+    def withdraw_queued(self, is_leaving: Callable[[int], bool]) -> list[SharedMatch]:
         """Remove and return the unsent messages of the shared subscriptions for whose numbers `is_leaving` is true."""
         withdrawn, queued, self._queued = [], self._queued, deque()
         for entry in queued:
@@ -421,7 +421,7 @@ class Exchanges:
         self._queued = self._queued or NO_DEQUE
         return withdrawn
 
-    def take_shared(self, numbers: Container[int]) -> tuple[list[SharedMessage], list[SharedMessage]]:
+    def take_shared(self, numbers: Container[int]) -> tuple[list[SharedMatch], list[SharedMatch]]:
         """Give up a clean session's messages for these shared subscriptions. Return the sent and the unsent ones.
 
         The exchanges of the sent ones go on, because the client may still acknowledge them.

@@ -13,7 +13,7 @@ import msgspec
 
 from cluster.conditions.asking import accepts_result
 from cluster.language import decode_normal, normal_matches
-from cluster.messages.hand_back import GroupMessage, ListedMember
+from cluster.messages.hand_back import ListedMember, SharedMessage
 from cluster.rules.parser import parse_key
 from cluster.wire.draws import draw_of_key, mixed
 from cluster.wire.results import PUBLISHER_PREFIX
@@ -33,7 +33,7 @@ class Candidates:
         self._by_filter = [(decode_normal(form), alike) for form, alike in by_filter.items()]
         self._per = parse_key(members[0].member.per) if members else None
 
-    def assign(self, message: GroupMessage) -> list[tuple[ListedMember, GroupMessage]]:
+    def assign(self, message: SharedMessage) -> list[tuple[ListedMember, SharedMessage]]:
         """Return the message with its member, or nothing if no member matches it.
 
         A split message whose readings go to different members is divided among them.
@@ -44,12 +44,12 @@ class Candidates:
             return [(member, self._part_for(member, message)) for member in chosen]
         return [(member, message) for member in chosen]
 
-    def _part_for(self, member: ListedMember, message: GroupMessage) -> GroupMessage:
+    def _part_for(self, member: ListedMember, message: SharedMessage) -> SharedMessage:
         assert is_split(message.payload), "one reading for several members"
         payload = narrowed(message.payload, lambda reading: self._choose(message, _attributes(reading)) is member)
         return msgspec.structs.replace(message, payload=payload)
 
-    def _choose(self, message: GroupMessage, reading: Mapping[str, Any]) -> ListedMember | None:
+    def _choose(self, message: SharedMessage, reading: Mapping[str, Any]) -> ListedMember | None:
         publisher, values = message.run[0], dict(reading)
         matching = [one for form, alike in self._by_filter if normal_matches(form, values) for one in alike]
         if publisher.startswith(PUBLISHER_PREFIX):

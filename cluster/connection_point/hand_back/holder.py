@@ -29,11 +29,11 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.messages.hand_back import (
     AskMembers,
-    GroupMessage,
     ListedMember,
     MembersListed,
     MessagesTaken,
     OfferMessages,
+    SharedMessage,
 )
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK, slot_of
 
@@ -42,7 +42,7 @@ PARCEL_MESSAGES, PARCEL_BYTES = 500, 256 << 10
 COMPARISONS = 10_000
 """How many pairs of a message and a member are compared in one step, which bounds its time."""
 
-type _Placed = tuple[int, GroupMessage]
+type _Placed = tuple[int, SharedMessage]
 """A message, or a part of it, with the message's index in its parcel."""
 
 
@@ -110,7 +110,7 @@ class Holder:
         self._offers: dict[int, _Offer] = {}  # by request
         channel.on_restart.append(self._peer_lost)
 
-    def add(self, leaver: Leaver, messages: Iterable[GroupMessage]) -> None:
+    def add(self, leaver: Leaver, messages: Iterable[SharedMessage]) -> None:
         """Take a leaving member's messages. They are on disk with the journal's current batch."""
         for some in _parcels_of(messages):
             if self._bytes >= self._limit_bytes:
@@ -242,7 +242,7 @@ class Holder:
         group.state = _State.RESTING
         self._reduce_first(group, untaken + parcel.messages[group.examined :])
 
-    def _reduce_first(self, group: _Group, rest: list[GroupMessage]) -> None:
+    def _reduce_first(self, group: _Group, rest: list[SharedMessage]) -> None:
         """Leave only these messages in the group's first parcel."""
         number, parcel = group.parcels[0]
         if rest == parcel.messages:
@@ -264,8 +264,8 @@ def _is_original(listed: ListedMember, leaver: Leaver) -> bool:
     return is_alike and original.instance in (None, listed.instance)
 
 
-def _parcels_of(messages: Iterable[GroupMessage]) -> Iterator[list[GroupMessage]]:
-    parcel: list[GroupMessage] = []
+def _parcels_of(messages: Iterable[SharedMessage]) -> Iterator[list[SharedMessage]]:
+    parcel: list[SharedMessage] = []
     size = 0
     for message in messages:
         parcel.append(message)
@@ -277,7 +277,7 @@ def _parcels_of(messages: Iterable[GroupMessage]) -> Iterator[list[GroupMessage]
         yield parcel
 
 
-def _size(messages: list[GroupMessage]) -> int:
+def _size(messages: list[SharedMessage]) -> int:
     return sum(len(one.payload) for one in messages)
 
 

@@ -30,7 +30,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.records import NO_OUTBOX, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import ACCESS_POINT, ClientKey, Peer, SubscriptionChange
-from cluster.messages.hand_back import GroupMessage
+from cluster.messages.hand_back import SharedMessage
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.sessions import Deletion
 from cluster.mqtt.connection import MqttConnection
@@ -44,7 +44,7 @@ from cluster.wire.mqtt_state import SentMessage
 REMEMBERED_MS, REMEMBERED_MAX = 300_000, 100_000
 """How long, and how many, sessions are remembered. A process that holds up a message for so long has been replaced."""
 
-type _Owed = Iterable[tuple[int, GroupMessage]]
+type _Owed = Iterable[tuple[int, SharedMessage]]
 """Messages, each with the number of the subscription that has matched it."""
 
 
@@ -178,7 +178,7 @@ class LeavingMembers:
             leaving = [number for number in numbers if number in leavers]
             if not leaving:
                 continue
-            message = GroupMessage(entry.run, entry.sequence, entry.payload)
+            message = SharedMessage(entry.run, entry.sequence, entry.payload)
             was_sent = durable.progress.may_be_at_client(entry.position)
             if was_sent:
                 begun = exchanges[entry.position]
@@ -191,7 +191,7 @@ class LeavingMembers:
         self._hand_back(leavers, unsent)
 
     def _hand_back(self, leavers: Mapping[int, Leaver], owed: _Owed) -> None:
-        by_leaver: defaultdict[Leaver, list[GroupMessage]] = defaultdict(list)
+        by_leaver: defaultdict[Leaver, list[SharedMessage]] = defaultdict(list)
         for number, message in owed:
             leaver = leavers.get(number)
             if leaver is not None and (leaver.copy_of is None or published_qos(message.payload) == 1):
@@ -262,6 +262,8 @@ def _may_pass_on(entry: OwedNotification, options: TopicRequest | None, exchange
 
 def _owed_in(chunks: Iterable[Chunk]) -> _Owed:
     for chunk in chunks:
-        messages = [GroupMessage(chunk.runs[run], sequence, payload) for run, sequence, payload in chunk.publications()]
+        messages = [
+            SharedMessage(chunk.runs[run], sequence, payload) for run, sequence, payload in chunk.publications()
+        ]
         for row, (number, *_) in matches_of(chunk):
             yield number, messages[row]

@@ -11,11 +11,11 @@ from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages.hand_back import (
     AskMembers,
-    GroupMessage,
     ListedMember,
     MembersListed,
     MessagesTaken,
     OfferMessages,
+    SharedMessage,
 )
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.wire.columns import UINT32, UINT64, pack
@@ -87,7 +87,7 @@ def _permitted(session: Session, chunk: Chunk) -> Chunk:
     return addressed(session, chunk) if len(chunk) else chunk
 
 
-def _chunk_of(message: GroupMessage, number: int) -> Chunk:
+def _chunk_of(message: SharedMessage, number: int) -> Chunk:
     return Chunk(
         runs=[message.run],
         run=pack(UINT32, [0]),
