@@ -25,6 +25,7 @@ MOVED = {
 """The modules and packages that have moved since: the new name by the old one."""
 
 REMOVED = (
+    "actors.broker.storage.map_quantities",
     "actors.tools.commands.analyse_options.Duration",
     "cluster.client.core.sources.TOO_OLD",
     "cluster.config.STOP_SWAP_STOPS",
