@@ -24,7 +24,7 @@ class TlsFiles(Settings, frozen=True):
     certificate: The server certificate, followed by any intermediate certificates.
     key: The certificate's private key. The file must have mode 0600.
     client_ca: CA certificates. A client with a certificate issued by one of them can log in without a password.
-    The ports of `web` and `ngsi` ignore it.
+    `web.tls` and `ngsi.tls` cannot have it.
     client_crl: The certificate revocation lists of those CAs. A client whose certificate is revoked loses access.
     tickets: Whether SDK and MQTT clients get session tickets, with which they can resume TLS. HTTP clients get none.
     """
