@@ -117,16 +117,17 @@ def local_client(
     )
 
 
-def internal_client(config: Config, name: str, user: str = INTERNAL_USER, **options: Any) -> Client:
+def internal_client(config: Config, name: str, **options: Any) -> Client:
     """Like `local_client`, but log in with the cluster's own secret, by default with the client id `kittiwake/NAME`.
 
-    Another `user` is admitted only with the client id of a sink.
+    With the option `user`, it logs in as that user, who is admitted only with the client id of a sink.
     """
 
     def secret() -> str:  # read for each connection, because it changes when the cluster restarts
         return internal_secret(bytes.fromhex(run_file_of(config).secret))
 
     port, client_id = config.client_port, options.pop("client_id", f"{INTERNAL_USER}/{name}")
+    user = options.pop("user", INTERNAL_USER)
     if port.tls is None and not is_loopback(port.host) and not has_users(config):
         return local_client(config, client_id=client_id, **options)  # the secret would cross the network in clear
     return local_client(config, user=user, password=secret, client_id=client_id, **options)

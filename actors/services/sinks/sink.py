@@ -192,8 +192,8 @@ class SinkRunner:
         Reading those publications from the output later would need `output.all`, and a role with `past`.
         """
         with contextlib.suppress(KittiwakeError):  # the sink reports the failure of its own login instead
-            options = self._durable_options | {"client_id": self.client_id}
-            async with internal_client(self._config, self._name, user, **options) as client:
+            options = self._durable_options | {"user": user, "client_id": self.client_id}
+            async with internal_client(self._config, self._name, **options) as client:
                 await self._deliver(client, only_subscribes=True)
 
     def _record_failure(self, error: object) -> None:
