@@ -9,12 +9,14 @@ from typing import Any, Final
 
 from cluster.language.cut_lists import CUT
 from cluster.language.holds import normal_matches
-from cluster.language.inputs import atom_inputs
+from cluster.language.inputs import atom_inputs, terms_in
 from cluster.language.normal import ABSENT, Conjunction, Kinds, NormalForm, Pattern
 
 MIXED: Final = "payload.mixed"
 """The attribute with the names in which the readings differ, each between commas. A list or object stands for all of
 its members."""
+MIXED_CHARACTERS: Final = 4096
+"""The length beyond which UNLISTED stands for the names that the publication lacks."""
 UNLISTED: Final = "*"
 """An entry in MIXED which means that the readings may have values which neither MIXED nor their positions show."""
 
@@ -48,7 +50,7 @@ def _certain(atoms: Conjunction) -> list[Conjunction]:
     marks = [mark for name in sorted(atom_inputs(*atoms) - {"topic"}) for mark in _marks_of(name)]
     if not marks:
         return [atoms]
-    if any(isinstance(atom, Kinds) and atom.mask & ABSENT for atom in atoms):
+    if terms_in(*atoms) or any(isinstance(atom, Kinds) and atom.mask & ABSENT for atom in atoms):
         marks += _marks_of(UNLISTED)  # a reading that was not examined may have the attribute
     agreed = (Pattern(MIXED, "contains", mark, negated=True) for mark in marks)
     return [(*atoms, Kinds(MIXED, ABSENT)), (*atoms, *agreed)]

@@ -82,9 +82,7 @@ class PlainReader:
         payload, meaning = data[begin:], self._payloads.meaning(topic)
         if not payload or topic[0] == "$" or (meaning.side and meaning.about(payload)):
             return None
-        if len(payload) > self._payloads.attributes_max and self._payloads.may_divide(topic, payload):
-            return None
-        if (attributes := self._payloads.single(topic, payload, meaning)) is None:
+        if (attributes := self._payloads.single(topic, payload, meaning, 1, None)) is None:
             return None
         try:
             content = head + payload.decode()

@@ -531,12 +531,14 @@ def publication_of(
     else:
         carried = content_attributes(_content(packet, about), settings.string_bytes)
     if len(carried) < settings.attributes:  # there must be space for at least the attribute `topic`
-        if may_split:
+        topic, content_type = packet.topic, packet.properties.content_type
+        attributes: dict[str, Value] | bytes | None
+        if not may_split:
+            attributes = payloads.attributes(topic, packet.payload, len(carried), content_type)
+        elif (attributes := payloads.single(topic, packet.payload, meaning, len(carried), content_type)) is None:
             attributes = _attributes_or_message(packet, about, carried, settings, payloads)
             if isinstance(attributes, bytes):
                 return attributes
-        else:
-            attributes = payloads.attributes(packet.topic, packet.payload, len(carried), packet.properties.content_type)
         data = _encode(carried | attributes)
         if len(data) <= settings.publication_bytes:
             return data
@@ -558,21 +560,22 @@ def _attributes_or_message(
         content, limit = _content(packet, about), settings.publication_bytes - len(_encode(carried))
         return split_message(content, topic, readings, settings.string_bytes, limit, is_divided=is_divided)
 
-    may_divide = payloads.may_divide(topic, payload)
-    if not may_divide or payloads.meaning(topic).splits(payload):
+    may_divide, splits = payloads.may_divide(topic, payload), payloads.meaning(topic).splits(payload)
+    parts = payloads.parts(*arguments, splits=splits) if may_divide else []
+    if not parts:
         readings = payloads.readings(*arguments)
         if len(readings) > 1:
             if message := encoded(readings, is_divided=False):
                 return message
             payloads.losses.record_whole(topic, payloads.client_id, "has readings that exceed the size of a message")
-        elif not (may_divide and MIXED in readings[0]):  # the reader has kept it whole, and may have cut its metrics
+        elif not (may_divide and MIXED in readings[0]):
             return readings[0]
-    if may_divide:
-        parts = payloads.parts(*arguments)
-        if len(parts) == 1:
-            return parts[0]
-        if message := encoded(parts, is_divided=True):
-            return message
+        # It is too large to be split, but its newest metrics may still need several publications.
+        parts = payloads.parts(*arguments) if may_divide else []
+    if len(parts) == 1:
+        return parts[0]
+    if parts and (message := encoded(parts, is_divided=True)):
+        return message
     return payloads.attributes(*arguments)
 
 

@@ -105,7 +105,7 @@ class DecodedReadings(NamedTuple):
         combined with another station's name. History gives no values, but only its source and labels.
         """
         if len(self.readings) == 1 and self.readings[0].is_live:
-            return self.separate()[0]
+            return self.separate()[0] if self.readings[0].offset_s else self.readings[0].attributes()
         live = [one for one in self.readings if one.is_live] or [one._replace(values=[]) for one in self.readings]
         ordered = sorted(live, key=lambda one: (one.time_s is None, one.time_s or one.offset_s))
         source: dict[str, Any] = {}

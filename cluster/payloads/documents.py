@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from cluster.language.cut_lists import is_in_list
 from cluster.language.geo import is_place
-from cluster.language.mixed import MIXED, UNLISTED, is_mixed, mixed_text
+from cluster.language.mixed import MIXED, MIXED_CHARACTERS, UNLISTED, is_mixed, mixed_text
 from cluster.payloads.decoded import DecodedReadings, UndecodableError, Value
 from cluster.payloads.devices import DeviceTable
 from cluster.payloads.flattening import Collector, named_values
@@ -27,7 +27,6 @@ from cluster.payloads.splitting import differing_names
 from cluster.payloads.unread import NO_ROOT, UNKNOWN_ALIASES
 
 UNDECODED: Final = "malformed lines or records, or Sparkplug aliases that no birth message has declared"
-_MIXED_CHARACTERS: Final = 4096
 
 
 def add_document(collector: Collector, document: Any, meaning: TopicMeaning, topic: str) -> tuple[Any, str, list[str]]:
@@ -61,7 +60,7 @@ def add_document(collector: Collector, document: Any, meaning: TopicMeaning, top
     if meaning.root and not collector.found and not collector.lists:
         problem = NO_ROOT
     add_envelope(collector, document, content, meaning)
-    return document, problem, differing_names(content, meaning.root, meaning.value)
+    return document, problem, [] if kind is dict else differing_names(content, meaning.root, meaning.value)
 
 
 def add_mixed(collector: Collector, differing: list[str], meaning: TopicMeaning, devices: DeviceTable | None) -> None:
@@ -81,7 +80,7 @@ def add_mixed(collector: Collector, differing: list[str], meaning: TopicMeaning,
     # By position, a derived name has the payload's own value, which a permission must not take for the derived one.
     is_unlisted = any(f"0.{name}" in collector.found or is_mixed(name, own) for name in derived)
     names = [name for name in (*differing, *derived, *[UNLISTED] * is_unlisted) if name not in meaning.attributes]
-    if len(text := mixed_text(dict.fromkeys(names))) > _MIXED_CHARACTERS:
+    if len(text := mixed_text(dict.fromkeys(names))) > MIXED_CHARACTERS:
         # Only those of the newest reading are attributes.
         present = dict.fromkeys(name.partition(".")[0] for name in collector.found if is_mixed(name, text))
         text = mixed_text([UNLISTED, *present])

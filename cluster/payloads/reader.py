@@ -70,8 +70,9 @@ _KNOWN_TOPICS = 200_000
 _KNOWN_TOPIC_LENGTH: Final = 256
 _OVERHEAD_BYTES: Final = 256  # a margin for the encoding of a publication
 _WORD_BYTES: Final = 16  # the longest payload that `_read_word` takes
+_SINGLE_BYTES: Final = 2048  # the longest payload that `single` decodes, perhaps in vain
 _LITERALS: Final = (b"true", b"false", b"null")
-_BACKSLASH, _BRACKET = b"\\["
+_BACKSLASH, _BRACKET, _NEWLINE = b"\\[\n"
 _WITHOUT_RULE: Final = TopicMeaning({})
 _NOTHING_FIXED: Final[Mapping[str, Value]] = {}
 _NAME_CHARACTERS: Final = NAME_BYTES // 4  # so many fit, whatever they are
@@ -99,7 +100,7 @@ class _Message(NamedTuple):
     """The values that the user's role sets."""
 
 
-class _Decoded(NamedTuple):
+class _Decoded(msgspec.Struct, gc=False):
     """The result of decoding a payload."""
 
     document: Any = None
@@ -109,7 +110,7 @@ class _Decoded(NamedTuple):
     """Why the payload could not be decoded, or ""."""
 
 
-class _Collected(NamedTuple):
+class _Collected(msgspec.Struct, gc=False):
     """The readings of a message."""
 
     collectors: list[Collector]
@@ -236,11 +237,13 @@ class PayloadReader:
         if values := self._read_simple(topic, payload, meaning, capacity, content_type):
             return [values]
         splits = meaning.splits(payload)
-        is_plain = splits and meaning.is_plain and fast_paths.ENABLED
+        is_plain = splits and meaning.is_plain and fast_paths.ENABLED and payload[:1] == b"["
         readings = self._read_flat_list(topic, payload, capacity) if is_plain else None
         if readings is None:
             message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
             collected = self._collect(message, capacity, splits=splits)
+            if len(collected.collectors) == 1:
+                return [self._attributes_of(message, collected)]
             readings = [one.finish() for one in collected.collectors]
             self._record_losses(message, collected)
         levels = {**meaning.attributes, "topic": topic}  # set last, so that a payload cannot spoof its topic
@@ -248,18 +251,25 @@ class PayloadReader:
             one.update(levels)
         return readings
 
-    def single(self, topic: str, payload: bytes, meaning: TopicMeaning) -> dict[str, Value] | None:
-        """Like `readings` with one attribute taken, but return None at once for a payload that is to be split."""
-        capacity = self.attributes_max - 2 - len(meaning.attributes)
-        if values := self._read_simple(topic, payload, meaning, capacity, None):
+    def single(
+        self, topic: str, payload: bytes, meaning: TopicMeaning, taken: int, content_type: str | None
+    ) -> dict[str, Value] | None:
+        """The fast path of `readings` for the usual message. Return None for a large payload, or one to be split."""
+        capacity = self.attributes_max - taken - 1 - len(meaning.attributes)
+        if values := self._read_simple(topic, payload, meaning, capacity, content_type):
             return values
-        message = _Message(topic, payload, meaning, None, self.user, _NOTHING_FIXED)
-        decoded = self._decoded(message, splits=(splits := meaning.splits(payload)))
+        if len(payload) > _SINGLE_BYTES or (len(payload) > self.attributes_max and self.may_divide(topic, payload)):
+            return None
+        if _NEWLINE in payload and meaning.split and payload[:1].isalpha() and _NEWLINE in payload.rstrip():
+            return None  # probably several lines of line protocol, which are too slow to decode twice
+        message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
+        splits = meaning.split if meaning.side is None else meaning.splits(payload)
+        decoded = self._decoded(message, splits=splits)
         if splits and is_batch(decoded.document, meaning.root):
             return None
         collector = Collector(capacity, self.string_bytes)
         problem = self._collect_whole(collector, message, decoded)
-        return self._whole_attributes(message, _Collected([collector], problem))
+        return self._attributes_of(message, _Collected([collector], problem))
 
     def attributes(
         self, topic: str, payload: bytes, taken: int = 0, content_type: str | None = None
@@ -278,7 +288,7 @@ class PayloadReader:
         if values := self._read_simple(topic, payload, meaning, capacity, content_type):
             return values
         message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
-        return self._whole_attributes(message, self._collect(message, capacity, splits=False))
+        return self._attributes_of(message, self._collect(message, capacity, splits=False))
 
     def _read_simple(
         self, topic: str, payload: bytes, meaning: TopicMeaning, capacity: int, content_type: str | None
@@ -302,10 +312,10 @@ class PayloadReader:
             values["topic"] = topic
         return values
 
-    def _whole_attributes(self, message: _Message, collected: _Collected) -> dict[str, Value]:
+    def _attributes_of(self, message: _Message, collected: _Collected) -> dict[str, Value]:
         [collector] = collected.collectors
         values = collector.finish()
-        if collected.problem or collector.skipped:
+        if collected.problem or collected.excess or collector.skipped:
             self._record_losses(message, collected)
         values |= message.meaning.attributes
         values["topic"] = message.topic
@@ -313,17 +323,27 @@ class PayloadReader:
 
     def may_divide(self, topic: str, payload: bytes) -> bool:
         """Return whether a message may be Sparkplug B with more metrics than a publication has attributes."""
-        is_long = len(payload) > self.attributes_max
-        return is_long and (is_sparkplug_topic(topic) or self.meaning(topic).format == "sparkplug")
+        return len(payload) > self.attributes_max and self._is_sparkplug(topic)
+
+    def _is_sparkplug(self, topic: str) -> bool:
+        return is_sparkplug_topic(topic) or self.meaning(topic).format == "sparkplug"
 
     @without_collections
-    def parts(self, topic: str, payload: bytes, taken: int, content_type: str | None) -> list[dict[str, Value]]:
-        """Like `attributes`, but divide a message whose metrics do not fit, instead of dropping the last ones."""
+    def parts(
+        self, topic: str, payload: bytes, taken: int, content_type: str | None, *, splits: bool = False
+    ) -> list[dict[str, Value]]:
+        """Like `attributes`, but divide a message whose metrics do not fit, instead of dropping the last ones.
+
+        With `splits`, return no parts for a message with several readings, which `readings` separates.
+        """
         meaning = self.meaning(topic)
         levels = {**meaning.attributes, "topic": topic}
         message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
+        decoded = self._decoded(message, splits=splits)
+        if splits and is_batch(decoded.document, meaning.root):
+            return []
         collector = Collector(capacity := self.attributes_max - taken - len(levels), self.string_bytes)
-        problem = self._collect_whole(collector, message, decoded := self._decoded(message))
+        problem = self._collect_whole(collector, message, decoded)
         parts = [collector.finish()]
         batch = collector.batch if collector.cut else ()
         measured = {name for one in batch if one.is_live for name, _ in one.values} - SOURCE_NAMES
@@ -432,7 +452,7 @@ class PayloadReader:
 
     def _read_flat_list(self, topic: str, payload: bytes, capacity: int) -> list[dict[str, Value]] | None:
         """Like `_read_flat`, for a list of such objects that can be split."""
-        if payload[:1] != b"[" or len(payload) > self.string_bytes or _BACKSLASH in payload or b'"topic"' in payload:
+        if len(payload) > self.string_bytes or _BACKSLASH in payload or b'"topic"' in payload:
             return None
         try:
             readings = _decode_flat_list(payload)
@@ -468,12 +488,15 @@ class PayloadReader:
     def _collect(self, message: _Message, capacity: int, *, splits: bool, traces: bool = False) -> _Collected:
         """Collect each reading of a message if it `splits` and is within the limits, and else the whole message."""
         decoded, excess = self._decoded(message, splits=splits), ""
+        is_sparkplug = type(decoded.document) is DecodedReadings and self._is_sparkplug(message.topic)
+        if splits and is_sparkplug:
+            decoded.document = in_parts(decoded.document, self.attributes_max)
         if splits and is_batch(decoded.document, message.meaning.root):
             try:
                 return self._collect_split(message, decoded.document, capacity, traces=traces)
             except TooLargeError as error:
                 excess = str(error)
-            if message.meaning.format == "sparkplug" or is_sparkplug_topic(message.topic):
+            if is_sparkplug:
                 decoded = self._decoded(message)  # its metrics are grouped differently
         collector = Collector(capacity, self.string_bytes, traces=traces)
         return _Collected([collector], self._collect_whole(collector, message, decoded), excess)
@@ -482,7 +505,7 @@ class PayloadReader:
         """Add the attributes of a whole message to `collector`. Return why the payload yields none, or ""."""
         if not message.payload:
             return ""  # an empty message clears a retained one, and is no reading
-        meaning, (document, text, problem) = message.meaning, decoded
+        meaning, document, text, problem = message.meaning, decoded.document, decoded.text, decoded.problem
         differing: list[str] = []
         if meaning.format != "none" and not problem:
             if text:
@@ -588,7 +611,7 @@ class PayloadReader:
         topic, payload, meaning, content_type, user, _ = message
         if meaning.format == "sparkplug":
             return self._decode_sparkplug(topic, payload, user, splits=splits), None
-        if b"\n" in payload and meaning.format in (AUTO, "json") and (lines := json_lines(payload)):
+        if _NEWLINE in payload and meaning.format in (AUTO, "json") and (lines := json_lines(payload)):
             return lines, None
         if meaning.format != AUTO:
             return DECODERS[meaning.format](payload), None
@@ -609,8 +632,6 @@ class PayloadReader:
 
     def _decode_sparkplug(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> DecodedReadings:
         batch = self.sparkplug.readings(topic, payload, user, splits=splits)
-        if splits:
-            batch = in_parts(batch, self.attributes_max)
         if self.client_id and topic not in self._sparkplug_topics and self.sparkplug.declared_for(user, [topic]):
             self._sparkplug_topics = self._sparkplug_topics or set()
             self._sparkplug_topics.add(topic)

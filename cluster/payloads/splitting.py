@@ -15,7 +15,7 @@ from itertools import batched
 from typing import Any, Final, NamedTuple
 
 from cluster.language.cut_lists import is_in_list
-from cluster.language.mixed import UNLISTED
+from cluster.language.mixed import MIXED, MIXED_CHARACTERS, UNLISTED, mixed_names, mixed_text
 from cluster.payloads.decoded import BROKEN, CUT, VALUES_MAX, DecodedReadings, Value, check_readings
 from cluster.payloads.flattening import NAME_KEYS, NESTING, key_name, named_values
 from cluster.payloads.mapping import child
@@ -44,9 +44,9 @@ class SplitReadings(NamedTuple):
 
 def is_batch(document: Any, root: tuple[str, ...]) -> bool:
     """Return whether a document is a sequence of readings, which `parts_of` separates. It may have only one."""
-    if _is_list_of_envelopes(document, root):
+    if root and _is_list_of_envelopes(document, root):
         return True
-    content = reduce(child, root, document)
+    content = reduce(child, root, document) if root else document
     if type(content) is DecodedReadings:
         readings = content.readings
         return len(readings) > 1 or bool(readings and (content.broken or not readings[0].is_live))
@@ -99,7 +99,7 @@ def differing_names(content: Any, root: tuple[str, ...], value_name: str) -> lis
         content: The part of the document at the `root`.
         value_name: The attribute of a reading that is a single value.
     """
-    if type(content) is DecodedReadings:
+    if type(content) is DecodedReadings and len(content.readings) + content.broken > 1:
         elements, is_examined = [one.attributes() for one in content.readings], not content.broken
     elif type(content) is list and _has_readings(content, root):
         # Of a longer list, the decoder has built only the first and the last elements.
@@ -138,6 +138,11 @@ def divided(whole: dict[str, Value], measured: set[str], capacity: int) -> list[
     shared = {name: value for name, value in whole.items() if name not in measured and not is_in_list(name)}
     size = max(capacity * 15 // 16 - len(shared) - 2, 1)  # roles and gateways add attributes, and 2 are added here
     parts = [dict(batch) for batch in batched(own, size)]
+    if len(parts) > 1:
+        # The first part has the original, so a role must not get it for the absence of a metric that another part has.
+        elsewhere = [*mixed_names(shared), *(name for name, _ in own[size:])]
+        is_short = len(mixed_text(elsewhere)) <= MIXED_CHARACTERS
+        parts[0][MIXED] = mixed_text(elsewhere if is_short else [*mixed_names(shared), UNLISTED])
     # CUT counts the values in the other parts, so that privacy rules and `all` treat each part as incomplete.
     return [
         shared | one | {CUT: len(own) - len(one)} | ({PART: number} if number > 1 else {})

@@ -13,7 +13,7 @@ A split message stands for all its readings wherever an MQTT message is one unit
 frame, as a will, as a retained message, and in an MQTT subscriber's queue. It is retained under the sequence number
 of its last reading. No client can forge one, because the matchers and the store reject an attribute without a name.
 
-A *divided* message is a Sparkplug message that is not split, and has too many metrics for one publication. It is
+A *divided* message is a Sparkplug message that stays whole, but has too many metrics for one publication. It is
 encoded in the same way, and also has the attribute PART. Its readings are called parts. The first part keeps the
 original content, so subscribers and links get the payload from it. The further parts let filters test the other
 metrics.

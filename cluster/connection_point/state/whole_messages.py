@@ -19,7 +19,8 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.mixed import MIXED, matches_every_reading
 from cluster.language.normal import NormalForm
 from cluster.messages import RetainedPublication
-from cluster.users.publishing_rights import EVERYWHERE, decode_values
+from cluster.users.publishing_rights import decode_values
+from cluster.users.template import EVERYWHERE
 from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, publisher_of
 
 MARK = MIXED.encode()

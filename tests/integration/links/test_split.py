@@ -11,6 +11,7 @@ from cluster.payloads.reader import PayloadReader
 from cluster.uplink.settings import BrokerSettings
 from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.brokers.links import linked, publish, replayed, retained_at
+from tests.support.brokers.ways_in import _gateway as running_uplink
 from tests.support.conversation import conversation
 from tests.support.inputs.sparkplug import BIRTH, DATA
 from tests.support.mqtt.device import Device
@@ -90,4 +91,28 @@ async def test_sparkplug_aliases_survive_the_restart_of_a_link(tmp_path):
                 await publish(node, f"spBv1.0/g/{kind}/n", payload)
                 found = await anext(one async for one in arrivals if kind in one.attributes["topic"])
                 assert found.attributes.get("Inputs/Temp") == value
+        await Device.close_all()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("carries", [True, False])
+@pytest.mark.parametrize("rules", [[], [{"topic": "log/#", "split": False}]], ids=["default", "whole"])
+@conversation
+async def test_a_customer_at_the_other_end_gets_no_reading_of_another(tmp_path, rules, carries):
+    for name in ("home", "city"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "secret").write_text("home")
+    write_users(tmp_path / "city", home={"publish": "temp > 0", "carry": carries}, c={"receive": 'truck == "c"'})
+    async with (
+        edge_broker(tmp_path / "home", mqtt={"payloads": rules}) as home,
+        edge_broker(tmp_path / "city") as city,
+        connect(city.url, user="c", password="c") as customer,
+    ):
+        truck, arrivals = await Device().connect(home.mqtt_port), await customer.subscribe("exists temp")
+        upstream = BrokerSettings(city.url, "home", str(tmp_path / "secret"))
+        async with running_uplink(tmp_path / "outbox", home.url, upstream):
+            for payload in (LINES, b"air,truck=c temp=9"):
+                await publish(truck, "log/a", payload)
+            expected = [9] if rules else [3, 9]
+            assert [one.attributes["temp"] for one in await take(arrivals, len(expected))] == expected
         await Device.close_all()

@@ -115,7 +115,7 @@ async def _gateway(folder, source, destination):
     async with running_gateway(
         name="edge",
         directory=folder,
-        upstream=BrokerSettings(destination),
+        upstream=destination if isinstance(destination, BrokerSettings) else BrokerSettings(destination),
         outbox=OutboxSettings(send="all"),
         down=DownSettings(()),
         prefix="",

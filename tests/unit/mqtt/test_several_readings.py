@@ -15,6 +15,7 @@ from cluster.mqtt.reasons import Reason
 from cluster.payloads.decoded import READINGS_MAX
 from cluster.users import document
 from cluster.users.document import Role, User, UsersDocument
+from tests.support.inputs.payloads import metric, sparkplug
 from tests.support.mqtt.site import SECRETS, Site
 
 GLOBEX, ACME = {"customer": "globex", "truck": "T2", "temp": 19}, {"customer": "acme", "truck": "T1", "temp": 4}
@@ -101,6 +102,15 @@ def test_each_customer_gets_its_own_reading_and_the_alarm_fires(payload):
         assert b"globex" not in received(devices["acme"])[0]
         assert received(devices["operator"]) == received(devices["topics"]) == [payload]
     assert alarms(alarm) == ["T2"]
+
+
+def test_a_sparkplug_host_gets_the_original_and_an_alarm_sees_the_history():
+    site, topic = site_with(), "spBv1.0/g/NDATA/n"
+    host, alarm = site.device("host", "spBv1.0/#"), site.device("alarm", "#?exists temp then when temp > 8 per node")
+    payload = sparkplug(metric(name="temp", int=19, historical=True, at=5000), metric(name="temp", int=4))
+    site.device("node").say(PublishPacket(topic, payload))
+    assert received(host) == [payload]
+    assert [json.loads(one)["what"] for one in received(alarm)] == ["entered", "left"]
 
 
 def test_a_will_is_split():

@@ -11,6 +11,8 @@ import pytest
 from actors.broker.storage.session_store import SessionFiles
 from cluster.config import Config
 from cluster.connection_point.machine import ConnectionPoint
+from cluster.language import parse
+from cluster.language.mixed import matches_every_reading
 from cluster.messages import JournalRestored, Log, RoundEnded, Store, Tick
 from cluster.payloads import sparkplug as decoder
 from cluster.payloads.reader import PayloadReader
@@ -276,7 +278,7 @@ def test_a_large_birth_that_is_not_split_keeps_its_identity():
 
 
 @pytest.mark.parametrize(("count", "parts"), [(240, 1), (260, 2), (2000, 9)])
-def test_a_large_birth_is_divided_without_split(count, parts):
+def test_a_large_birth_is_divided_by_default(count, parts):
     birth = sparkplug(*(metric(name=f"Tag{n}", int=n) for n in range(count)), metric(name="bdSeq", long=3))
     reader = PayloadReader()
     found = reader.parts("spBv1.0/g/DBIRTH/n/d", birth, 1, None)
@@ -284,6 +286,14 @@ def test_a_large_birth_is_divided_without_split(count, parts):
     assert [(one["device"], one["time"]) for one in found] == [("d", 1_780_000_000)] * parts
     assert [one.get("kittiwake.part") for one in found] == [None, *range(2, parts + 1)]
     assert (found[0]["bdSeq"], reader.losses.skipped) == (3, 0)
+
+
+@pytest.mark.parametrize(("count", "permits_harmless"), [(400, True), (2000, False)])
+def test_a_role_does_not_get_the_original_for_a_metric_that_only_the_first_part_lacks(count, permits_harmless):
+    birth = sparkplug(*(metric(name=f"Tag{n}", int=n) for n in range(count)))
+    first, *_ = PayloadReader().parts("spBv1.0/g/NBIRTH/n", birth, 1, None, splits=True)
+    texts = "missing Tag399", "missing Secret", 'node == "n"'
+    assert [matches_every_reading(parse(one).normal_form, first) for one in texts] == [False, permits_harmless, True]
 
 
 def test_a_long_array_does_not_divide_a_message():
