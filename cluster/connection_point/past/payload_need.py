@@ -11,6 +11,8 @@ import numpy as np
 
 from cluster.config.sinks import Sink, sink_of
 from cluster.connection_point.queue.chunk import Chunk
+from cluster.connection_point.state.replay import Replay
+from cluster.messages.events import PastRead
 from cluster.rules.kinds import passes_readings
 from cluster.rules.parsed import ParsedRule
 from cluster.users.names import is_http_client, service_of
@@ -22,7 +24,7 @@ class PayloadNeed(Enum):
     NONE = auto()
     """The reader uses only attributes, so the row is delivered, and is no gap."""
     WANTED = auto()
-    """The row is a gap. With `partial`, its attributes are delivered, and the payload is left out."""
+    """The row's attributes are delivered without a payload. That is reported as a gap, but ends no subscription."""
     REQUIRED = auto()
     """The row is a gap, and is never delivered, because the reader would have to make up a payload."""
 
@@ -42,7 +44,22 @@ def payload_need(client_id: str, rule: ParsedRule | None, sinks: Mapping[str, Si
     return PayloadNeed.WANTED
 
 
-def newest_undelivered_us(rows: Chunk, places: Sequence[int], delivered: Watermarks) -> int:
+def usable_rows(replay: Replay, read: PastRead, need: PayloadNeed) -> tuple[list[Chunk], int]:
+    """Return the rows that the subscriber can be given, and the time of the newest that lacks a payload for it."""
+    number = columns.pack(columns.UINT32, [replay.number])
+    batches = []
+    for runs, run, sequence, lengths, payload in read.batches:
+        count = len(run) // 4  # the columns hold uint32, and each row has exactly one match
+        batches.append(Chunk(runs, run, sequence, lengths, b"\1\0\0\0" * count, number * count, payload))
+    if need is PayloadNeed.NONE:
+        return batches, 0
+    lacking = list(zip(batches, read.without_payload, strict=True))
+    if need is PayloadNeed.REQUIRED:
+        batches = [_without_rows(rows, places) for rows, places in lacking if len(places) < len(rows)]
+    return batches, max(_newest_undelivered_us(rows, places, replay.marks) for rows, places in lacking)
+
+
+def _newest_undelivered_us(rows: Chunk, places: Sequence[int], delivered: Watermarks) -> int:
     """Return when the newest of these rows was accepted, or 0 if all were delivered live, with their payloads."""
     runs, sequences = columns.unpack(columns.UINT32, rows.run), columns.unpack(columns.UINT64, rows.sequence)
     newest_us = 0
@@ -53,5 +70,5 @@ def newest_undelivered_us(rows: Chunk, places: Sequence[int], delivered: Waterma
     return newest_us
 
 
-def without_rows(rows: Chunk, places: Sequence[int]) -> Chunk:
+def _without_rows(rows: Chunk, places: Sequence[int]) -> Chunk:
     return rows.select(np.delete(np.arange(len(rows)), places)) if places else rows

@@ -8,7 +8,6 @@ import pytest
 from cluster import connect
 from cluster.config import config_from
 from cluster.connection_point.past.payload_need import PayloadNeed, payload_need
-from cluster.errors import RefusedError
 from cluster.testing import LocalCluster
 from cluster.wire.content import CONTENT
 from tests.support.brokers.edge import edge_broker
@@ -67,11 +66,7 @@ async def test_the_sdk_is_told_of_missing_payloads_but_an_alarm_needs_none(tmp_p
     async with edge_broker(tmp_path, output=WITHOUT) as broker, connect(broker.url) as client:
         await send(broker, [b'{"temp": 9}'])
         await client.publish_many([{"n": 1}, {"n": 2, "topic": "cam/2"}, {"n": 3, CONTENT: "-@"}])
-        with pytest.raises(RefusedError, match="payload") as refusal:
-            await client.subscribe(since="1h")
-        assert refusal.value.code == "incomplete"
-
-        rows = await client.subscribe("exists temp", since="1h", before="now", partial=True)
+        rows = await client.subscribe("exists temp", since="1h", before="now")
         assert [(one.attributes["temp"], one.content) async for one in rows] == [(9, None)]
         assert rows.dropped["incomplete"] == 1
         own = await client.subscribe("exists n", since="1h", before="now")
