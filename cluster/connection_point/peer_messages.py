@@ -219,8 +219,6 @@ class PeerMessages:
                 parts.older_logins.taken(message)
             case LatestLogin(login_us):
                 parts.login_order.observe(login_us)
-                if parts.will_watch.connected:  # after a crash, this login must not pass for a return
-                    parts.rule_runner.store.save_next_heartbeat()
             case TakeoverBarrier():
                 parts.takeovers.received(message)
             case Install() | Prepare() | Commit() | Abort() | Retire() | EpochEnd() | Recover() | Rebuild() | Resume():

@@ -2,11 +2,15 @@
 
 A hold lasts `mqtt.will_hold_s`. Every clean stop counts as part of a restart, because a signal cannot distinguish the
 two, and no subscriber could receive a will before the next start anyway. After a start, the holds begin when the
-cluster serves, and last longer while other devices keep returning.
+cluster serves. They last longer after a long outage, and while other devices keep returning.
 """
 
 from cluster.connection_point.state.clock import Clock
 
+BACKOFF_MAX_S = 130
+"""The longest hold after an outage. It exceeds the 120 s that paho-mqtt waits at most between two attempts."""
+PATIENT_S = 30
+"""The shortest hold that grows with an outage. A site with a shorter one prefers early wills to right ones."""
 RETURNING_MAX_MS = 600_000
 """For how long after a start returning devices can prolong the hold of the other devices' wills."""
 
@@ -18,11 +22,19 @@ class WillHolds:
         self.serving_ms: int | None = None
         """When the cluster admitted publishers. No will is published before that."""
         self.has_restored = False  # whether any will has been held since before the start
+        self.away_since_us = 0  # the last time at which the former process is known to have run; 0 if there is none
         self._returning_until_ms = 0
+
+    def serve(self) -> None:
+        """Begin the holds. Devices that back off exponentially can take as long to return as the outage has lasted."""
+        self.serving_ms = self._clock.now_ms
+        if self.has_restored and self.away_since_us and self.hold_s >= PATIENT_S:
+            outage_ms = max(self._clock.time_us - self.away_since_us, 0) // 1000
+            self._returning_until_ms = self.serving_ms + min(1000 * self.hold_s + outage_ms, 1000 * BACKOFF_MAX_S)
 
     @property
     def is_fleet_returning(self) -> bool:
-        """Whether held wills wait beyond their time, because their devices may be queued behind other logins."""
+        """Whether held wills wait beyond their time, because their devices may be backing off or queued."""
         return self._clock.now_ms < self._returning_until_ms
 
     def is_over(self, held_ms: int, hold_s: int) -> bool:

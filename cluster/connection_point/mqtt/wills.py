@@ -334,6 +334,7 @@ class Wills:
             if self._of(session) is not None:
                 least_s = max(self.holds.hold_s, move_s * session.residence.is_cut)
                 self._hold_session(session, max(session.as_durable.hold_s, least_s))
+        self.holds.away_since_us = recovered.listening_us
         notes = stored_notes(recovered, WillNote)
         for (client_id, _, _), note in sorted(notes.items(), key=lambda item: item[1].login_us):
             self._order.observe(note.login_us)
@@ -350,11 +351,11 @@ class Wills:
         """Start publishing wills, now that their permissions can be checked and their receivers are ready."""
         if self.holds.serving_ms is not None:
             return
-        self.holds.serving_ms = self._clock.now_ms
         for session in sessions:
             if session.durable is not None and session.durable.awaits_return:
                 self.prolong(session)  # a slow start must not use up the hold
                 self.holds.has_restored = True
+        self.holds.serve()
         for will in list(self.due):
             self._ask(will)
 

@@ -21,7 +21,7 @@ from cluster.rules.rows import RuleInput
 
 STATUS, BACKLOG, RETAINED = b"s", b"b", b"v"  # record keys; the last two are followed by an 8-byte index
 LISTENING_US = 5_000_000
-"""How often the connection point records on disk that it is alive, while durable sessions have rules.
+"""How often the connection point records on disk that it is alive, while it has durable rules or wills.
 
 After a crash the outage is counted from the last heartbeat, so an alarm can be delayed by up to this long.
 """
@@ -39,7 +39,6 @@ class RuleStore:
         self._changed: dict[RuleSubscription[Session], None] = {}
         self.count = 0  # the number of durable rules
         self._heartbeat_us = self._saved_us = 0  # the latest heartbeat, and the latest one written
-        self._wanted_until_us = 0  # until when heartbeats are written even without rules
 
     def changed(self, subscription: RuleSubscription[Session]) -> None:
         """Mark a subscription's rule state to be written in the current journal batch, if its session is durable."""
@@ -60,12 +59,13 @@ class RuleStore:
     def heartbeat(self, now_us: int) -> None:
         """Record a heartbeat: this connection point could receive readings at `now_us`."""
         self._heartbeat_us = now_us
-        if (self.count or now_us < self._wanted_until_us) and now_us - self._saved_us >= LISTENING_US:
-            self._journal.changed(self)
+        if self.count:
+            self.save_heartbeat()
 
-    def save_next_heartbeat(self) -> None:
-        """Store the next due heartbeat even without durable rules. Held wills use it to date a crash."""
-        self._wanted_until_us = self._heartbeat_us + 3 * LISTENING_US // 2
+    def save_heartbeat(self) -> None:
+        """Store the latest heartbeat if it is due. Durable rules and wills use it to date a crash."""
+        if self._heartbeat_us - self._saved_us >= LISTENING_US:
+            self._journal.changed(self)
 
     def read(self, subscription: RuleSubscription[Session], records: list[RuleRecord]) -> None:
         """Restore a new subscription's rule state from its stored records. Raises ValueError if they are unreadable."""

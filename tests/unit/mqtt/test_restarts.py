@@ -195,6 +195,7 @@ def test_a_will_that_is_dropped_for_another_client_id_is_counted_and_logged(slot
     monkeypatch.setattr(RefusalLog, "write_about", lambda _, *line: lines.append(line))
     world, will = started(watcher := KeptClient("watcher", "gone")), Will("gone", b"offline", 2)
     interrupt(world, "restart", Scripted(world, "pump", 1, will=will))
+    lines.clear()  # the watcher may have tried to return during the stop
     Scripted(world, client_id, slot, will=will)
     world.wait(2 * HOLD_S)
     machines = [world.assembly.roles[one].machine for one in world.assembly.connection_points()]
