@@ -115,7 +115,13 @@ class DurableCargo(Cargo):
         return True
 
     def may_send(self) -> bool:
-        has_will = self._durable.mqtt is not None and self._durable.mqtt.will is not None
+        state = self._durable.mqtt
+        # The connection has ended with QoS 2 messages in flight. Unless the cut has their acknowledgements, the
+        # receiver publishes their retransmissions again, which a shared group cannot recognise.
+        has_unconfirmed = state is not None and not all(one.is_acknowledged for one in state.received.values())
+        if has_unconfirmed and not self._brings_socket and self._release.could_overtake(self.client_id):
+            return False
+        has_will = state is not None and state.will is not None
         return self._brings_socket or not has_will or self._release.is_synced(self)  # the will goes to another log
 
     def export(self) -> DurableCut:

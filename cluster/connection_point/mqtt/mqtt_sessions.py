@@ -191,7 +191,7 @@ class MqttSessions:
 
     def _confirm(self, durable: DurableSession, receipts: Mapping[int, ReceivedMessage]) -> None:
         session, state = self._table.sessions.get(durable.number), durable.mqtt
-        if session is None or session.durable is not durable or durable.residence.is_cut or state is None:
+        if session is None or session.durable is not durable or state is None:
             return
         for packet_id, one in receipts.items():
             if state.received.get(packet_id) == one and not one.is_acknowledged:
