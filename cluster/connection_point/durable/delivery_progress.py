@@ -19,6 +19,7 @@ flags and the client's cumulative acknowledgements rely.
 from bisect import bisect
 from collections import deque
 from collections.abc import Collection, Iterable
+from enum import Enum, auto
 from itertools import filterfalse, islice, repeat
 from operator import attrgetter
 
@@ -54,6 +55,16 @@ class Retry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_exempt: bool
 
 
+class StoredWindow(Enum):
+    """Whether the disk has the connection's window, which a restart takes for sent."""
+
+    OMITTED = auto()
+    """An MQTT login has yet to get its CONNACK. A crash must not make it skip its messages with QoS 0."""
+    PENDING = auto()
+    """The session's next write has the window. Until then, only what is already flagged may be sent again."""
+    STORED = auto()
+
+
 class Freed(msgspec.Struct, frozen=True):
     """The receive window capacity that a client regains once a batch of journal writes is on disk."""
 
@@ -64,6 +75,7 @@ class Freed(msgspec.Struct, frozen=True):
     """The queue positions of refused notifications that may now be sent again."""
     opens: bool
     """Whether these disk writes record the client's new connection. Sending starts only after that."""
+    has_window: bool  # whether they have the connection's window
     skipped: list[int]  # the skipped positions that these writes remove
 
 
@@ -96,6 +108,7 @@ class DeliveryProgress:
         "ready",
         "retries",
         "sent",
+        "stored_window",
         "window",
     )  # fmt: skip
 
@@ -108,6 +121,7 @@ class DeliveryProgress:
         self.window = 0  # the client's receive window in notifications; 0 while it is disconnected
         self.is_open = False
         """Whether the connection is recorded on disk, so that notifications may be sent."""
+        self.stored_window = StoredWindow.PENDING
         self.sent = 0
         """The highest position that is known to have been sent."""
         self.inherited_upto = 0
@@ -160,6 +174,7 @@ class DeliveryProgress:
         self._connection += 1
         self.is_open = False
         self._opens = True
+        self.stored_window = StoredWindow.PENDING
         self.ready = deque(self._queue.entries) or NO_DEQUE
 
     def recall_unread(self) -> None:
@@ -224,6 +239,8 @@ class DeliveryProgress:
             return out
         queue, ready, flight = self._queue, self.ready, self.flight or {}
         end = min(queue.stored, end)
+        if self.stored_window is not StoredWindow.STORED:
+            end = min(end, self.sent)
         # Every gap in the acknowledgements is stored. At the limit only redeliveries go out, since they close gaps.
         if len(queue.settled) and queue.settled.below(self.sent) >= self._config.unsettled_ranges:
             end = min(end, self.sent)
@@ -426,7 +443,16 @@ class DeliveryProgress:
 
         The caller passes them to `on_disk` once the current journal batch is written.
         """
-        freed = Freed(self._connection, self._freed, self._freed_bytes, self._refused, self._opens, self._newly_skipped)
+        has_window = self.stored_window is StoredWindow.PENDING
+        freed = Freed(
+            self._connection,
+            self._freed,
+            self._freed_bytes,
+            self._refused,
+            self._opens,
+            has_window,
+            self._newly_skipped,
+        )
         self._freed = self._freed_bytes = 0
         self._refused = self._newly_skipped = NO_LIST
         self._opens = False
@@ -439,6 +465,8 @@ class DeliveryProgress:
         self._used -= freed.slots
         self._used_bytes -= freed.size
         self.is_open = self.is_open or freed.opens
+        if freed.has_window:
+            self.stored_window = StoredWindow.STORED
         if freed.skipped:
             self._skipped = list(filterfalse(set(freed.skipped).__contains__, self._skipped)) or NO_LIST
         if freed.refused:

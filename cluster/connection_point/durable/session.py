@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from cluster.config import Durable, Flow
-from cluster.connection_point.durable.delivery_progress import DeliveryProgress, Freed
+from cluster.connection_point.durable.delivery_progress import DeliveryProgress, Freed, StoredWindow
 from cluster.connection_point.durable.entries import NotifyBatch, OwedNotification
 from cluster.connection_point.durable.losses import Losses
 from cluster.connection_point.durable.paused_queue import PausedQueue
@@ -407,6 +407,14 @@ class DurableSession(SessionQueue):
         self.settlement.attach()
         self.save()
 
+    def store_window(self) -> None:
+        """Record that notifications may be in flight from now on, if the login's write has left that out."""
+        if self.progress.stored_window is not StoredWindow.OMITTED:
+            return
+        self.progress.stored_window, self._is_outdated = StoredWindow.PENDING, True
+        if self.queue.entries:  # otherwise the write of the first notification has the window, which saves one
+            self.save()
+
     def keep_for(self, expires_s: int) -> None:
         """Set how long the session is kept after the connection ends. 0 keeps the current setting."""
         if (expires_s := min(max(expires_s, 0), self._config.expires_s_max)) not in (0, self.expires_s):
@@ -518,6 +526,7 @@ class DurableSession(SessionQueue):
     def state(self, upto: int) -> SavedState:
         queue, reservations, residence = self.queue, self.reservations, self.residence
         peer = residence.peer
+        is_logging_in = self.is_connected and self.progress.stored_window is StoredWindow.OMITTED
         is_cut = peer is not None and residence.is_cut  # most sessions have no peer, which saves the calls
         return SavedState(
             self.client_id,
@@ -527,7 +536,7 @@ class DurableSession(SessionQueue):
             queue.next,  # next_position
             upto,
             queue.settled.pairs(),
-            self.progress.window + len(self.progress.exempt),  # all that may be in flight
+            0 if is_logging_in else self.progress.window + len(self.progress.exempt),  # all that may be in flight
             self.losses.unreported,
             reservations.saved_ranges() if reservations.serving else [],  # places
             reservations.given() if reservations.initials else [],
@@ -546,7 +555,7 @@ class DurableSession(SessionQueue):
             digests=self.publishers.digests,
             reported=self.losses.reported,
             shared_matches=residence.shared_matches if is_cut else None,
-            expects_reader=self.settlement.reader is Reader.EXPECTED,
+            expects_reader=is_logging_in or self.settlement.reader is Reader.EXPECTED,
             blocks_all=self.settlement.blocks_all,
             retries=self.progress.retries,
             default_expires_s=self._config.default_expires_s,

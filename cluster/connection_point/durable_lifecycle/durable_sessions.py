@@ -216,6 +216,7 @@ class DurableSessions:
         self._changes.update_groups(session)
         if durable.progress.is_open and session.subscriptions.in_force:
             session.greeting = None
+            durable.store_window()
             self._mqtt_sessions.greet(session, durable)
             is_mqtt = self._table.is_mqtt(session)
             fetchers = [number for number in durable.subscriptions if is_mqtt and number & FETCHER_BIT]
