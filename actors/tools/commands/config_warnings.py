@@ -127,7 +127,7 @@ def _of_open_files(config: Config) -> Iterator[tuple[str, str]]:
 
 
 def _of_memory(config: Config) -> Iterator[tuple[str, str]]:
-    budgets = config.durable.total_bytes + config.folding.bytes + config.valid.bytes
+    budgets = config.durable.total_bytes + config.flow.spare_bytes + config.folding.bytes + config.valid.bytes
     total = config.layers.connection_points * (budgets + config.durable.session_limit[0] * SESSION_BYTES)
     if config.ray.address is None and total > (usable := usable_memory()[0]):
         yield "memory", f"the budgets allow {size_text(total)}, but {MEMORY} is {size_text(usable)}; {MEMORY_ADVICE}"

@@ -3,6 +3,9 @@
 A queue is short, because it normally makes its publishers wait. A queue that may not do so would lose most of a burst,
 however soon its client catches up. It therefore grows up to a durable session's quota, and returns the space when it is
 empty again. All such queues of a connection point share `flow.spare_bytes`, and each user has a share of that.
+
+A clean MQTT session borrows only bytes: a few large messages would fill its queue, whereas it has space for thousands
+of small ones.
 """
 
 from typing import NamedTuple
@@ -37,12 +40,14 @@ class SpareSpace:
         """Enlarge a session's queue by the batch with which it has exceeded its limit, if there is space.
 
         Args:
-            is_blocking: Whether the client has asked for the policy `block`. Otherwise it prefers recent messages.
+            is_blocking: Whether the client has asked for the policy `block`. Otherwise it prefers recent messages,
+                unless it speaks MQTT, which has no way to ask.
         """
-        if not is_blocking or (session := self._table.sessions.get(number)) is None:
+        session = self._table.sessions.get(number)
+        if session is None or not (is_blocking or self._table.is_mqtt(session)):
             return
         outbox, user = session.outbox, session.permission.user
-        messages = max(min(len(chunk), self._quota.queue_messages - outbox.message_limit), 0)
+        messages = max(min(len(chunk), self._quota.queue_messages - outbox.message_limit), 0) if is_blocking else 0
         size = max(min(chunk.size, self._quota.queue_bytes - outbox.byte_limit), 0)
         is_short_of_messages = outbox.unsent()[0] > outbox.message_limit
         if not (messages if is_short_of_messages else size):

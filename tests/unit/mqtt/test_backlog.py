@@ -49,7 +49,7 @@ def test_logins_that_wait_for_the_coordinator_are_not_evicted_by_new_sockets():
 
 
 def test_messages_that_a_slow_subscriber_loses_are_logged():
-    site = Site(flow=Flow(queue_bytes=100_000, flight_bytes=100_000))
+    site = Site(flow=Flow(queue_bytes=100_000, flight_bytes=100_000, spare_bytes=0))
     slow, hub = site.device("slow"), site.device("hub", slot=1)
     slow.say(SubscribePacket(1, (TopicRequest("t", 1),)))
     for number in range(1, 7):
