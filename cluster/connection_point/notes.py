@@ -58,7 +58,7 @@ class Leaver(msgspec.Struct, frozen=True, array_like=True):
     cause: Deletion | None
     """Under which cause to count the messages that no other member can take; None if their deletion is no loss."""
     copy_of: MemberIdentity | None = None
-    """Set if only the copy of a moving member has ended."""
+    """Set if only one side of a move has ended, so that the member may still exist."""
 
 
 class ParcelNote(msgspec.Struct, array_like=True, tag=3):

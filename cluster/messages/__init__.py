@@ -121,6 +121,13 @@ from cluster.messages.groups import MovePartitions as MovePartitions
 from cluster.messages.groups import PartitionsStored as PartitionsStored
 from cluster.messages.groups import StoredPartition as StoredPartition
 from cluster.messages.groups import ToMember as ToMember
+from cluster.messages.hand_back import AboutHandBack as AboutHandBack
+from cluster.messages.hand_back import AskMembers as AskMembers
+from cluster.messages.hand_back import ListedMember as ListedMember
+from cluster.messages.hand_back import MembersListed as MembersListed
+from cluster.messages.hand_back import MessagesTaken as MessagesTaken
+from cluster.messages.hand_back import OfferMessages as OfferMessages
+from cluster.messages.hand_back import SharedMessage as SharedMessage
 from cluster.messages.handover import AboutHandover as AboutHandover
 from cluster.messages.handover import AboutSession as AboutSession
 from cluster.messages.handover import CancelMove as CancelMove

@@ -185,9 +185,11 @@ class MqttConnection:
     def window_use(self) -> WindowUse:
         return self._exchanges.window_use()
 
-    def take_shared(self, numbers: Container[int]) -> tuple[list[SharedMatch], list[SharedMatch]]:
-        """Call `Exchanges.take_shared`."""
-        return self._exchanges.take_shared(numbers)
+    def shared_messages(self, numbers: Container[int]) -> tuple[list[SharedMatch], list[SharedMatch]]:
+        return self._exchanges.shared_messages(numbers)
+
+    def give_up_shared(self, numbers: Container[int]) -> None:
+        self._exchanges.give_up_shared(numbers)
 
     @property
     def has_only_connect(self) -> bool:

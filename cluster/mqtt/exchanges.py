@@ -127,7 +127,7 @@ class Exchanges:
         Each entry is (packet, id of this copy of the notification, notification, time of queueing in µs).
         """
         self._withheld: list[SharedMatch] = NO_LIST
-        """A clean session's messages that came after its UNSUBSCRIBE or DISCONNECT, until `take_shared`."""
+        """A clean session's messages that came after its UNSUBSCRIBE or DISCONNECT, until it leaves."""
         self._delivered: list[int] = NO_LIST
         """The session positions of fully delivered notifications, not yet reported to the connection point."""
         self._ids_to_free: list[int] = NO_LIST  # the packet identifiers to free when `_delivered` is reported
@@ -407,34 +407,34 @@ class Exchanges:
             self._withheld = self._withheld or []
             self._withheld.append(message)
 
-    def withdraw_queued(self, is_leaving: Callable[[int], bool]) -> list[SharedMatch]:
-        """Remove and return the unsent messages of the shared subscriptions for whose numbers `is_leaving` is true."""
-        withdrawn, queued, self._queued = [], self._queued, deque()
+    def withdraw_queued(self, is_leaving: Callable[[int], bool]) -> None:
+        """Remove the unsent packets of the shared subscriptions for whose numbers `is_leaving` is true."""
+        queued, self._queued = self._queued, deque()
         for entry in queued:
             packet, copy, notification, _ = entry
             one = notification.shared_as(copy)
             if one is None or packet.packet_id or not is_leaving(one[0]):  # only a retransmission has an identifier
                 self._queued.append(entry)
             else:
-                withdrawn.append(one)
                 self._count_down(notification)
         self._queued = self._queued or NO_DEQUE
-        return withdrawn
 
-    def take_shared(self, numbers: Container[int]) -> tuple[list[SharedMatch], list[SharedMatch]]:
-        """Give up a clean session's messages for these shared subscriptions. Return the sent and the unsent ones.
+    def shared_messages(self, numbers: Container[int]) -> tuple[list[SharedMatch], list[SharedMatch]]:
+        """Return what could pass from these subscriptions of a clean session to other members: (sent, unsent)."""
+        sent = dict.fromkeys(one.shared_as(self._sent[packet_id].copy) for packet_id, one in self._in_flight.items())
+        unsent = dict.fromkeys([*(one.shared_as(copy) for _, copy, one, _ in self._queued), *self._withheld])
+        return (
+            [one for one in sent if one is not None and one[0] in numbers],
+            [one for one in unsent if one is not None and one[0] in numbers and one not in sent],
+        )
 
-        The exchanges of the sent ones go on, because the client may still acknowledge them.
-        """
-        sent = []
-        for packet_id, notification in self._in_flight.items():
-            copy = self._sent[packet_id].copy
-            if (one := notification.shared_as(copy)) is not None and one[0] in numbers:
-                sent.append(one)
-                notification.bind(copy)
-        unsent = self.withdraw_queued(numbers.__contains__) + [one for one in self._withheld if one[0] in numbers]
+    def give_up_shared(self, numbers: Container[int]) -> None:
+        """Drop the `shared_messages`. The exchanges of the sent ones go on, because the client may acknowledge them."""
+        self.withdraw_queued(numbers.__contains__)
         self._withheld = [one for one in self._withheld if one[0] not in numbers] or NO_LIST
-        return sent, list(dict.fromkeys(unsent))
+        for notification in self._in_flight.values():
+            if notification.shared:
+                notification.shared = {copy: one for copy, one in notification.shared.items() if one[0] not in numbers}
 
     # Acknowledgements from the client -----------------------------------------------------------------------------
 

@@ -128,9 +128,6 @@ class ConnectionArrivals:
             except Refusal as refusal:
                 parts.connections.refuse(endpoint.connection, refusal.bye)
             del self._waiting[endpoint]
-            if arrival.session and endpoint.connection.session is None:
-                state = msgspec.msgpack.decode(arrival.session, type=CleanSession)
-                parts.leavers.move_failed(arrival.login.hello.client_id, state.groups, endpoint.mqtt, state.unsent)
         self._review_stand_ins()
 
     def _read_returned(self, endpoint: MqttEndpoint) -> None:

@@ -25,6 +25,7 @@ What a crash costs:
 
 The hard case is a member that ends while it moves. The receiver's copy of the session gets the same messages as the
 member until the donor has removed the subscription, and is the only one to get those that follow. The copy cannot tell
-the two kinds apart, so an abandoned copy hands back all that were published with QoS 1, which may be repeated. The
-holder discards them if it finds that the member still exists, because then only the move was cancelled.
+the two kinds apart. Nor can the donor of a clean session tell whether its socket, which carries the queue, will arrive.
+So an abandoned copy, and each such donor, hands back the messages that were published with QoS 1, which may be
+repeated. The holder discards them if it finds that the member still exists. A failed move can lose any others.
 """

@@ -257,7 +257,7 @@ class Holder:
 
 
 def _is_original(listed: ListedMember, leaver: Leaver) -> bool:
-    """Return whether the leaver is only an abandoned copy of this member, which has had the same messages."""
+    """Return whether the leaver was one side of a move of this member, which has had the same messages."""
     if (original := leaver.copy_of) is None:
         return False
     is_alike = (listed.member.name, listed.subscription & SUBSCRIPTION_MASK) == (original.name, original.number)

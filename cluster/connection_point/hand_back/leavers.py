@@ -55,10 +55,14 @@ class FormerMember:
     client_id: str
     permission: Permission
     is_durable: bool
-    is_copy: bool
     left_ms: int = 0
     held: dict[int, SubscriptionChange] = field(default_factory=dict)  # by number, like `leavers`
     leavers: dict[int, Leaver] = field(default_factory=dict)
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether another connection point may get the same notifications, because the session was moving."""
+        return any(one.copy_of is not None for one in self.leavers.values())
 
     def as_session(self) -> Session:
         """Return a session with only these subscriptions, for the steps that decide what a member receives."""
@@ -96,7 +100,7 @@ class LeavingMembers:
 
     def session_ended(self, session: Session, cause: Deletion, protocol: MqttConnection | None = None) -> None:
         """Hand back the messages of a session that ends here. `protocol` is a clean session's connection."""
-        self._leave(session, shared_numbers(session), cause, protocol)
+        self._leave(session, shared_numbers(session), None if session.residence.is_arriving else cause, protocol)
 
     def unsubscribed(self, session: Session, number: int) -> None:
         """Hand back the messages of a subscription that is being closed, if it is shared."""
@@ -109,20 +113,18 @@ class LeavingMembers:
         if session.durable is not None and (leavers := _leavers_of(session, shared_numbers(session), "ended")):
             self._take_stored(session.durable, leavers, keeps_sent=False)
 
-    def move_failed(
-        self, client_id: str, groups: Mapping[int, int], protocol: MqttConnection, unsent: list[Chunk]
-    ) -> None:
-        """Hand back what has travelled with a socket that finds no session. `groups` is by subscription number."""
-        leavers = {number: Leaver(group, client_id, "disconnected") for number, group in groups.items()}
-        self._take_from_memory(leavers, protocol, unsent)
+    def session_moved(self, session: Session, protocol: MqttConnection | None) -> None:
+        """Keep the messages that leave with a clean session's socket, in case the socket does not arrive."""
+        self._leave(session, shared_numbers(session), None, protocol)
 
     def arrived(self, former: FormerMember, chunk: Chunk) -> None:
         """Hand back notifications that were matched before their member left."""
         self._hand_back(former.leavers, _owed_in([chunk]))
 
     def _leave(
-        self, session: Session, numbers: Collection[int], cause: Deletion, protocol: MqttConnection | None
+        self, session: Session, numbers: Collection[int], cause: Deletion | None, protocol: MqttConnection | None
     ) -> None:
+        """Hand back these subscriptions' messages. Without a `cause`, the session is one side of a move."""
         if not (leavers := _leavers_of(session, numbers, cause)):
             return
         self._remember(session, leavers)
@@ -136,15 +138,18 @@ class LeavingMembers:
             self._take_stored(session.durable, leavers, keeps_sent=cause == "unsubscribed")
             return
         buffered = [] if session.arrival is None else session.arrival.buffer or []
-        self._take_from_memory(leavers, protocol, session.outbox.waiting() + buffered)
+        sent, unsent = ([], []) if protocol is None else protocol.shared_messages(leavers)
+        self._hand_back(_uncounted_if_connected(leavers), sent)
+        self._hand_back(leavers, [*unsent, *_owed_in(session.outbox.waiting() + buffered)])
+        if protocol is not None and cause is not None:  # a connection that moves keeps its messages
+            protocol.give_up_shared(leavers)
         session.outbox.keep(subscriptions.live)
 
     def _remember(self, session: Session, leavers: Mapping[int, Leaver]) -> None:
         key = session.key & SESSION_MASK
-        new = FormerMember(
-            session.client_id, session.permission, session.queue.is_durable, session.residence.is_arriving
+        former = self.former.setdefault(
+            key, FormerMember(session.client_id, session.permission, session.queue.is_durable)
         )
-        former = self.former.setdefault(key, new)
         self.former.move_to_end(key)
         former.left_ms, former.permission = self._clock.now_ms, session.permission
         for number, leaver in leavers.items():
@@ -157,13 +162,6 @@ class LeavingMembers:
         if (former := self.former.get(session.key & SESSION_MASK)) is not None:
             former.held.pop(number, None)
             former.leavers.pop(number, None)
-
-    def _take_from_memory(
-        self, leavers: Mapping[int, Leaver], protocol: MqttConnection | None, queued: list[Chunk]
-    ) -> None:
-        sent, unsent = ([], []) if protocol is None else protocol.take_shared(leavers.keys())
-        self._hand_back(_uncounted_if_connected(leavers), sent)
-        self._hand_back(leavers, [*unsent, *_owed_in(queued)])
 
     def _take_stored(self, durable: DurableSession, leavers: Mapping[int, Leaver], *, keeps_sent: bool) -> None:
         exchanges: defaultdict[int, list[SentMessage]] = defaultdict(list)  # by position
@@ -221,14 +219,14 @@ class LeavingMembers:
         self._awaits_barrier = False
 
 
-def _leavers_of(session: Session, numbers: Collection[int], cause: Deletion) -> dict[int, Leaver]:
+def _leavers_of(session: Session, numbers: Collection[int], cause: Deletion | None) -> dict[int, Leaver]:
     leavers = {}
     for number in numbers:
         member = session.subscriptions.held[number].member
         assert member is not None, "not a shared subscription"
         if not member.group:  # a partition of a worker group, or a part of a condition
             continue
-        if session.residence.is_arriving:
+        if cause is None:
             instance = session.instance if session.durable is None else None  # a durable copy gets it with the cut
             leavers[number] = Leaver(
                 member.group, session.client_id, None, MemberIdentity(member.name, number, instance)

@@ -41,8 +41,6 @@ class CleanSession(msgspec.Struct, array_like=True):
     unsent: list[Chunk]
     cut: MemoryCut
     will: DetachedPublication | None
-    groups: dict[int, int]
-    """The group of each shared subscription, by number, in case the session does not continue."""
 
 
 def is_live(session: Session) -> bool:
@@ -119,8 +117,7 @@ class MqttCargo(_CleanCargo):
         unsent = session.outbox.waiting()
         unsent = unsent if session.guard is None else list(map(session.guard.admitted, unsent))
         will = self._release.wills.publication_of(session)
-        groups = {number: held.member.group for number, held in session.subscriptions.held.items() if held.member}
-        state = CleanSession(self._release.slot, residence.handover, unsent, _cut_of(session, replayed), will, groups)
+        state = CleanSession(self._release.slot, residence.handover, unsent, _cut_of(session, replayed), will)
         self._will = self._release.relocate(self._connection, residence.peer, msgspec.msgpack.encode(state))
 
     def taken(self) -> None:

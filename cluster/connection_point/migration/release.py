@@ -123,6 +123,7 @@ class ConnectionRelease:
         will = self.wills.leave(connection, session, STEP_MS // 1000)
         if session.durable is None:
             self._counters["clients_moved"] += 1
+            self._leavers.session_moved(session, connection.endpoint.mqtt)
         self._intake.report_acknowledged(session)
         unsent_from = 0 if session.durable is None else session.durable.progress.unsent_from
         connection.is_relocating = True
