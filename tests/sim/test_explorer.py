@@ -125,6 +125,13 @@ def test_a_crash_excuses_the_qos_0_messages_in_flight(schedule):
 
 
 @pytest.mark.full
+def test_a_stop_loses_no_message_of_a_member_whose_socket_is_on_its_way():
+    fault = "--fault stop,late-users --step cp:EndSession"
+    done = explore(f"--replay --operation balance --setup users --first 9 --clients member-clean {fault}")
+    assert done.stdout.endswith("\npassed\n"), done.stdout[-2000:]
+
+
+@pytest.mark.full
 def test_all_states_survive_a_sample_of_held_lanes():
     assert passes("--operation connection-point-in --operation worker-in --pass held --one-in 75") > 5
 

@@ -3,7 +3,7 @@
 schedule    one run's choices, and the command that repeats it
 operations  what the cluster does
 machines    the machines of a drain
-states      what the clients are doing meanwhile; they are in `sdk`, `mqtt`, `wills`, `widening` and `services`
+states      what the clients do meanwhile; they are in `sdk`, `mqtt`, `members`, `wills`, `widening` and `services`
 accounts    what each client is owed, and the exceptions that the manual lists
 network     the swarm's network, with sockets that fill and a power supply that fails
 steps       the moments at which a fault can happen

@@ -29,12 +29,14 @@ class SiteFaults(Faults):
     """restarted_at: when the whole cluster last started again. It is infinite during a stop.
 
     lost_rows: the rows of the matched output that a power failure has lost, by publisher and sequence.
+    crashed_slots: the connection points that have crashed by themselves.
     has_lost_sockets: a connection point has crashed, or the cluster has restarted.
     """
 
     def __init__(self, site):
         super().__init__(site, [])
         self.restarted_at, self.lost_rows, self.has_lost_sockets = -inf, set(), False
+        self.crashed_slots, self.has_cut_power = set(), False
         self.pending = []  # the tasks of the faults that take time
         self._held, self._donors = None, {}
         self.network.on_instruction.append(self._note_donor)
@@ -104,6 +106,7 @@ class SiteFaults(Faults):
         connected |= {name for name in site.cut_off | involved if self._has_published_at(name, victim)}
         involved |= connected
         self.has_lost_sockets |= parts is not None
+        self.crashed_slots |= {victim.slot} if parts else set()
         if victim == COORDINATOR_PEER:
             site.crashes += 1
             self.restart_coordinator()
@@ -124,6 +127,7 @@ class SiteFaults(Faults):
 
     def _cut_power(self, fault):
         self._end_cluster()
+        self.has_cut_power = True
         self.lost_rows |= {(row.run.publisher, row.sequence) for row in self.network.cut_power()}
         self._start(fault)
 

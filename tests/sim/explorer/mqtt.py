@@ -230,6 +230,10 @@ class Subscriber(Connected):
         is_interrupted = self.account.is_group and site.was_interrupted(site.ledger.messages[number_in(packet.payload)])
         if is_interrupted and self.account.may_repeat(packet.payload, "shared repeat"):
             return ""
+        # The group gets again what a clean member's former session had not acknowledged.
+        may_return = self.account.is_group and not self.is_persistent and packet.qos == 1
+        if may_return and self.account.may_repeat(packet.payload, "redelivered") and len(self.connections) > 1:
+            return ""
         may_repeat = len(self.connections) > 1 and packet.qos == 1 and packet.duplicate
         return "" if may_repeat else f"with QoS {packet.qos}"
 

@@ -18,6 +18,7 @@ from tests.sim.edge.mutants import together
 HANDOVERS = ".migration.handover.Handovers"
 DURABLE, CLEAN = ".migration.durable_cargo.DurableCargo", ".migration.memory_cargo.MqttCargo"
 TAKE_OVER, WILLS = ".durable.moving.take_over", ".mqtt.wills.Wills"
+LEAVERS, HOLDER = ".hand_back.leavers.LeavingMembers", ".hand_back.holder.Holder"
 PUBLISH = ".mqtt.detached_publishers.DetachedPublishers.publish"
 
 
@@ -176,6 +177,12 @@ MUTANTS = {
     "move-holds-no-will": returns(f"{WILLS}.hold"),
     "crash-holds-no-persistent-will": around(f"{WILLS}.restore", _restore_without_hold),
     "living-copy-not-claimed": returns(f"{WILLS}.claims", value=False),
+    "member-takes-its-messages-along": returns(f"{LEAVERS}.session_ended"),
+    "unacknowledged-stay-with-member": returns("mqtt.exchanges.Exchanges.shared_messages", ([], [])),
+    "late-messages-miss-the-group": returns(f"{LEAVERS}.arrived"),
+    "donor-keeps-no-messages": returns(f"{LEAVERS}.session_moved"),
+    "abandoned-copy-hands-back-nothing": returns(".hand_back.holder._is_original", value=True),
+    "parcels-never-restored": returns(f"{HOLDER}.restore"),
     "rule-state-stays-behind": returns(".migration.durable_cargo.moved_rules", b""),
     "rule-counts-its-buffer-again": around(
         ".rules.rule_resumption.RuleResumption._resume",

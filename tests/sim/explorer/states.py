@@ -5,7 +5,7 @@ A client is connected to the connection point that the operations remove or reli
 
 from functools import partial as kind
 
-from tests.sim.explorer import mqtt, sdk, services, widening, wills
+from tests.sim.explorer import members, mqtt, sdk, services, widening, wills
 from tests.sim.explorer.accounts import GUEST
 
 FULL = 2
@@ -49,6 +49,8 @@ SUPPORT = {
     "will-watcher": wills.Watcher,
     "will-subscriber": kind(mqtt.Subscriber, slot=0, prefix="will/", persistent=True),
     "shared-neighbour": kind(mqtt.Subscriber, slot=1, share="shared", qos=2, persistent=True),
+    "heir-of-clean": kind(members.Heir, slot=0, share="of-clean"),
+    "heir-of-persistent": kind(members.Heir, slot=1, share="of-persistent"),
 }
 """These run only for the clients that name them in `needs`."""
 STATES = {
@@ -122,6 +124,11 @@ STATES = {
     "mortal": with_wills("mortal", wills.Mortal),
     "dying": with_wills("dying", wills.Dying),
     "leaving": with_wills("leaving", wills.Leaving),
+    "member": {
+        "member-clean": kind(members.Dying, share="of-clean", needs=["heir-of-clean"]),
+        "member-persistent": kind(members.Dying, share="of-persistent", persistent=True, needs=["heir-of-persistent"]),
+        "tls-member-clean": kind(members.Dying, share="of-clean", plain=False, needs=["heir-of-clean"]),
+    },
     "tls": {
         "tls-clean": kind(mqtt.Subscriber, plain=False),
         "tls-slow-clean": kind(mqtt.Subscriber, plain=False, window=FULL),
