@@ -259,7 +259,7 @@ class Delivery:
     def _inboxes_of(self, numbers: Iterable[int]) -> set[Inbox]:
         return set(filter(None, map(self._inboxes.get, numbers)))
 
-    def give_back(self, numbers: Collection[int], unread: Collection[int], request: object) -> list[int]:
+    def give_back(self, numbers: Collection[int], unread: Collection[int], request: int) -> list[int]:
         """Start `Unsettled.give_back`, and return the positions of all other notifications, which the client keeps."""
         positions = self.positions
         assert positions is not None, "a session that is not durable"

@@ -141,7 +141,8 @@ class Requests:
         """The confirmed values of the filters' `$name` variables. The dict is replaced, never modified in place."""
         self.cursor_of: Callable[[int], bytes] = lambda _: b""
         """Returns where a subscription with `since` resumes on a new connection."""
-        self._next_id = 1
+        self.next_id = 1
+        """The id that the next request gets."""
         self._next_number = 0
         self._connected = False
         self._is_migrating = False  # whether a migration defers requests until `finish_move`
@@ -222,9 +223,9 @@ class Requests:
         """Request the withdrawal of a retained message. The arguments are as in the Unpublish frame."""
         return self._request("unpublish", settled=settled, frame=Unpublish(0, instance, sequence, key))
 
-    def set_aside(self, numbers: bytes, kept: bytes, settled: Callable[[Request], None]) -> Request:
+    def set_aside(self, numbers: bytes, kept: bytes) -> Request:
         """Ask the broker to pause unread subscriptions. Unlike other requests, this is not resent after a reconnect."""
-        return self._request("set aside", settled=settled, frame=SetAside(0, numbers, kept))
+        return self._request("set aside", frame=SetAside(0, numbers, kept))
 
     def check_fit(self, number: int) -> Request:
         """Request a check of a subscription against the attributes of recent publications."""
@@ -377,9 +378,9 @@ class Requests:
         settled: Callable[[Request], None] | None = None,
         frame: FixedFrame | None = None,
     ) -> Request:
-        request = Request(self._next_id, kind, number, filter, policy, settled)
+        request = Request(self.next_id, kind, number, filter, policy, settled)
         request.frame = None if frame is None else replace(frame, request=request.id)
-        self._next_id += 1
+        self.next_id += 1
         self._pending[request.id] = request
         is_deferred = self._is_migrating and kind not in ("restore", "restore context")
         if kind == "set aside" or (self._connected and not is_deferred):

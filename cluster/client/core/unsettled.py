@@ -50,8 +50,8 @@ class Unsettled:
         self._prune_at = PRUNE_SLACK
         self._handing: tuple[Inbox | None, Claims | None, Claims] = None, None, {}
         """The latest reader of `hand`, with the claims before and after. The next call is usually the same."""
-        self.returning: dict[int, object] = {}
-        """The latest request that gives back each subscription's notifications, until the broker has replied."""
+        self.returning: dict[int, int] = {}
+        """The id of the latest request that gives back each subscription's notifications, until it is answered."""
         self.ends: dict[int, End] = {}  # by subscription number
 
     def supersede(self, place: int) -> None:
@@ -145,7 +145,7 @@ class Unsettled:
 
     # Returning notifications to the broker
 
-    def give_back(self, numbers: Collection[int], unread: Collection[int], request: object) -> set[int]:
+    def give_back(self, numbers: Collection[int], unread: Collection[int], request: int) -> set[int]:
         """Start returning these subscriptions' new arrivals, and what is queued for the `unread` ones among them.
 
         Returns:

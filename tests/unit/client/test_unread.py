@@ -279,25 +279,19 @@ def test_what_is_given_back_or_taken_up_was_not_read() -> None:
     delivery.move([0], Inbox())
     watcher._track_progress(left)
     assert not left.was_read
-    delivery.give_back([1], [1], object())
+    delivery.give_back([1], [1], request=1)
     watcher._track_progress(left)
     assert not left.was_read
 
 
 @pytest.mark.parametrize("cut", [False, True])
 @pytest.mark.parametrize("knows", [False, True])
-def test_what_is_taken_up_while_it_is_given_back_comes_in_order(cut: bool, knows: bool) -> None:
+@pytest.mark.parametrize("is_one_read", [False, True])
+def test_what_is_taken_up_while_it_is_given_back_comes_in_order(cut: bool, knows: bool, is_one_read: bool) -> None:
     def notifications(first: int, position: int, count: int) -> bytes:
         frame = notify_frame(*[({}, [0])] * count, first=first)
         positions = struct.pack(f"<{count}Q", *range(position, position + count))
         return encode_frame(msgspec.structs.replace(frame, positions=positions, redelivered=bytes(count)))
-
-    def answer() -> None:
-        for frame in decoded(protocol.take_output()):
-            if isinstance(frame, SetAside):
-                for outcome in protocol.receive(encode_frame(Done(frame.request))):
-                    if isinstance(outcome, Request) and outcome.settled is not None:
-                        outcome.settled(outcome)
 
     welcome = msgspec.structs.replace(WELCOME_BACK, held=bytes(4), listed=1, sets_aside=True)
     protocol = ClientProtocol("lab", 77, 8, durable=DurableClient())
@@ -315,9 +309,13 @@ def test_what_is_taken_up_while_it_is_given_back_comes_in_order(cut: bool, knows
         protocol.connection_made()
         protocol.receive(encode_frame(msgspec.structs.replace(welcome, listed=0, sets_aside=knows)))
         protocol.receive(notifications(1, 1, 4))
-    answer()
+    frames = [encode_frame(Done(one.request)) for one in decoded(protocol.take_output()) if isinstance(one, SetAside)]
     if not cut or knows:
-        protocol.receive(notifications(1, 5, 4))
+        frames.append(notifications(1, 5, 4))
+    for data in [b"".join(frames)] if is_one_read else frames:
+        for outcome in protocol.receive(data):
+            if isinstance(outcome, Request) and outcome.settled is not None:
+                outcome.settled(outcome)
     assert [one.sequence for one in inbox.queue] == [1, 2, 3, 4]
     while inbox.queue:
         consume(protocol.delivery, inbox)
