@@ -245,7 +245,8 @@ def _settings_of(run: RunFile, directory: Path) -> Config:
     config = load_config(None)
     if run.settings is not None:
         with contextlib.suppress(ConfigError):
-            config = config_from(run.settings, checks_filters=False)
+            # An earlier release may have started the cluster with open ports that this one would refuse.
+            config = config_from(run.settings, guarded=False, checks_filters=False)
     return msgspec.structs.replace(config, name=run.name, data_directory=str(directory))
 
 
