@@ -95,7 +95,7 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
     type=DurationType(least=1),
     metavar="DURATION",
     help="With --durable: how long the session is kept without a connection. Default: the session's previous value, "
-    "or the broker's default (1h).",
+    "or the broker's default (30d).",
 )
 @click.option("--group", metavar="NAME", help="Share the readings with the other members of this worker group.")
 @click.option("--per", metavar="KEY", help="With --group: keep the readings with the same KEY in order, at one member.")
