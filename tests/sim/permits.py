@@ -85,12 +85,14 @@ class Permits:
 
     def tell(self) -> None:
         """Send the current users document to the coordinator."""
+        # The checker lets the policy `block` lose nothing, which a restricted role must allow explicitly.
+        limits = msgspec.structs.replace(UNLIMITED, stall_ms=self._world.plan.config.flow.stall_ms)
         roles = {
             name: Role(
                 set={"by": "{user}"},
                 publish=PUBLISHES if name in self._restricted else "all",
                 receive=self._receives[name],
-                limits=msgspec.structs.replace(UNLIMITED, publications_per_s=RATES[place % len(RATES)]),
+                limits=msgspec.structs.replace(limits, publications_per_s=RATES[place % len(RATES)]),
             )
             for place, name in enumerate(self.of)
         }

@@ -38,7 +38,7 @@ async def rest_of(subscription):
 
 async def read_another_stream(client):
     """Read more than a window, and go on waiting until the client has paused the unread subscription."""
-    async with await client.subscribe("m >= 0") as other:
+    async with await client.subscribe("m >= 0", keep=False) as other:
         await client.publish_many({"m": m} for m in range(20))
         assert [(await anext(other)).attributes["m"] for _ in range(20)] == list(range(20))
         waiting = asyncio.ensure_future(anext(other, None))

@@ -197,7 +197,7 @@ class Subscriber:
             self._world.wishes.append(wish)
             self._wishes.append(wish)
             async with (
-                await client.subscribe(wish.filter, wakes=wish.wakes) as subscription,
+                await client.subscribe(wish.filter, wakes=wish.wakes, keep=False) as subscription,
                 asyncio.TaskGroup() as group,
             ):
                 tasks = [group.create_task(work(subscription, wish)) for work in (self._read, self._await)]
