@@ -241,6 +241,7 @@ from cluster.messages.operators import OperatorRequest as OperatorRequest
 from cluster.messages.operators import Status as Status
 from cluster.messages.operators import StatusRequest as StatusRequest
 from cluster.messages.operators import TraceClient as TraceClient
+from cluster.messages.operators import logged_change as logged_change
 from cluster.messages.past import ClockSetBack as ClockSetBack
 from cluster.messages.past import ClockSynced as ClockSynced
 from cluster.messages.past import Cut as Cut
