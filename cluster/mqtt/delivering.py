@@ -129,7 +129,7 @@ class Delivering:
         self, messages: Sequence[SharedMatch], packets: dict[str, PublishPacket]
     ) -> dict[str, SharedMatch]:
         """Find the packets of a notification's shared matches, and withhold those whose subscription is closing."""
-        found = {}
+        found: dict[str, SharedMatch] = {}
         for one in messages:
             if (subscription := self._receiver(one[0], 0)) is None:
                 self._exchanges.withhold(one)
