@@ -7,7 +7,6 @@ import os
 import re
 import secrets
 import shlex
-import signal
 import socket
 import subprocess
 import sys
@@ -35,10 +34,15 @@ CLIENT = str(Path(__file__).with_name("release_client.py"))
 KEPT = [
     {"retained": 0, "queue": [], "past": [1]},
     {"retained": 1, "queue": [1, 2], "past": [1, 2]},
-    {"retained": 2, "queue": [3], "past": [1, 2, 3]},
-    {"retained": 3, "queue": [1, 2, 3, 4], "past": [1, 2, 3, 4]},
+    {"retained": 1, "queue": [1, 3], "past": [1, 2, 3]},
+    {"retained": 3, "queue": [1, 3, 4], "past": [1, 2, 3, 4]},
 ]
-"""What CLIENT finds in its four runs if nothing is lost or repeated."""
+"""What CLIENT finds in its four runs.
+
+The rollback after the second run discards that run's reading, except from the stored past, and repeats what waited
+before the upgrade.
+"""
+RAISES_FORMAT = "0.26 cannot open; it first keeps a copy"
 
 
 @pytest.fixture(scope="module")
@@ -47,14 +51,8 @@ def baseline(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def former_format(tmp_path_factory):
-    """The newest release whose format a start raises, so that going back needs a rollback."""
-    return install_release("7fb84452", tmp_path_factory.mktemp("former"), "broker", "postgres")
-
-
-@pytest.fixture(scope="module")
 def former_outbox(tmp_path_factory):
-    """The same for the outbox of a gateway or a link, among the recorded releases."""
+    """The newest recorded release whose outbox a start migrates, so that a gateway or link goes back by a rollback."""
     return install_release("ee18fc1b", tmp_path_factory.mktemp("outbox"), "edge")
 
 
@@ -185,39 +183,20 @@ def test_one_machine_is_upgraded_and_taken_back(baseline, machine, stack):
             assert (status["coordinator"]["release"], status["health"]) == (release, [])
 
     assert_serving(BASELINE_VERSION)
-    assert "a start leaves the format unchanged" in follow(steps_of("prepare"), baseline)
+    assert RAISES_FORMAT in follow(steps_of("prepare"), baseline)
     assert BASELINE_VERSION in printed(command(NEW, "status", "--config", "broker.yaml"))
     assert f"the cluster runs {BASELINE_VERSION}" in refusal_of("reload")
     for release, version in ((NEW, RELEASE), (baseline, BASELINE_VERSION), (NEW, RELEASE)):
+        if release == baseline:
+            assert "a cluster is running" in refusal_of("store", "rollback", "--yes")
         printed(command(NEW, "stop", "--config", "broker.yaml"))
         assert machine.up.process.wait(WAIT_LIMIT_S) == 0
         machine.up.assert_gone()
+        if release == baseline:
+            assert "start it with Kittiwake 0.26" in follow(steps_of("back"), baseline)
         machine.start(release)
         assert_serving(version)
     assert readings.found == KEPT
-
-
-def test_an_upgrade_that_raises_the_format_is_rolled_back(former_format, machine):
-    readings = Readings()
-
-    def serve(release):
-        machine.start(release)
-        readings.add(release, machine.url)
-        assert status_by(release)["health"] == []
-
-    serve(former_format)
-    assert "0.25 cannot open; it first keeps a copy" in follow(steps_of("prepare"), former_format)
-    machine.up.stop(signal.SIGTERM)
-    serve(NEW)
-    assert "a cluster is running" in refusal_of("store", "rollback", "--yes")
-    machine.up.stop(signal.SIGTERM)
-    assert "start it with Kittiwake 0.20 to 0.25" in follow(steps_of("back"), former_format)
-    serve(former_format)
-    machine.up.stop(signal.SIGTERM)
-    serve(NEW)
-    # The rollback has discarded the second reading, except from the stored past, and repeats what waited before it.
-    assert readings.found[:2] == KEPT[:2]
-    assert readings.found[2:] == [KEPT[2] | {"retained": 1, "queue": [1, 3]}, KEPT[3] | {"queue": [1, 3, 4]}]
 
 
 def start_unit(stack, release, role, state):
@@ -258,39 +237,51 @@ def test_a_detached_cluster_is_replaced_and_taken_back(baseline, store_url, stac
         for role in ("head", "node"):
             start_unit(rays[-1], release, role, state)
 
-    def switch(old, new):
-        former = status_by(old)
-        start_ray(new)
-        assert "replaced the running cluster" in follow(replace.replace("machines.yaml", "broker.yaml"), old, new)
-        pids = [one["pid"] for one in (former["coordinator"], *former["members"])]
+    def assert_ended(status):
+        pids = [one["pid"] for one in (status["coordinator"], *status["members"])]
         wait_for(lambda: not any(map(lives, pids)), "processes were left behind")
+
+    def upgrade():
+        former = status_by(baseline)
+        start_ray(NEW)
+        assert "replaced the running cluster" in follow(replace.replace("machines.yaml", "broker.yaml"), baseline)
+        assert_ended(former)
         rays[-2].close()
-        assert status_by(new)["coordinator"]["release"] != former["coordinator"]["release"]
+        assert status_by(NEW)["coordinator"]["release"] == RELEASE
         readings.add(baseline, url_of(port))
         assert_forwarding()
 
-    async def switch_under_load():
+    async def upgrade_under_load():
         async with MixedFleet(port + 1, rate=20, timeout_s=WAIT_LIMIT_S, backoff_max_s=1) as fleet:
-            for old, new in ((baseline, NEW), (NEW, baseline)):
-                traffic = asyncio.create_task(fleet.run())
-                await asyncio.to_thread(switch, old, new)
-                traffic.cancel()
-                assert not (await fleet.settle()).faults
+            traffic = asyncio.create_task(fleet.run())
+            await asyncio.to_thread(upgrade)
+            traffic.cancel()
+            assert not (await fleet.settle()).faults
+
+    def stop():
+        last = status_by(NEW)
+        printed(command(NEW, "stop", "--config", "broker.yaml"))
+        assert_ended(last)
 
     start_ray(baseline)
     printed(command(baseline, "up", "--detach", "--config", "broker.yaml"))
     readings.add(baseline, url_of(port))
     assert_forwarding = start_gateway(stack, baseline, url_of(port), port + 2)
     assert_forwarding()
-    assert "a start leaves the format unchanged" in follow(steps_of("prepare"), baseline)
-    asyncio.run(switch_under_load())
+    assert RAISES_FORMAT in follow(steps_of("prepare"), baseline)
+    asyncio.run(upgrade_under_load())
+
+    stop()
+    assert "start it with Kittiwake 0.26" in follow(steps_of("back"), baseline)
+    rays[-1].close()
+    start_ray(baseline)
+    printed(command(baseline, "up", "--detach", "--config", "broker.yaml"))
+    readings.add(baseline, url_of(port))
+    assert_forwarding()
     readings.add(baseline, url_of(port))
     assert readings.found == KEPT
-
-    last = status_by(NEW)
-    assert last["coordinator"]["release"] == BASELINE_VERSION
-    printed(command(NEW, "stop", "--config", "broker.yaml"))
-    wait_for(lambda: not any(lives(one["pid"]) for one in last["members"]), "processes were left behind")
+    assert status_by(NEW)["coordinator"]["release"] == BASELINE_VERSION
+    stop()
 
 
 @pytest.mark.parametrize("kind", ["gateway", "link"])
