@@ -24,7 +24,7 @@ from cluster.payloads.decoded import (
     check_size,
 )
 from cluster.payloads.influx import decode_lines, looks_like_lines
-from cluster.payloads.text import decode_damaged_json, is_binary, number_if_obvious, short_text, to_text
+from cluster.payloads.text import decode_damaged_json, is_binary, number_if_obvious, short_text, spliced, to_text
 from cluster.payloads.ultralight import decode_measures, looks_like_measures
 
 CONTENT_TYPES: Final = {
@@ -98,7 +98,7 @@ def json_lines(payload: bytes) -> list[Any] | None:
     if payload.count(b"\n") > VALUES_MAX:  # decoding them all would keep the other clients waiting
         check_size(payload)
     with suppress(*JSON_ERRORS):
-        return _decode_lines(payload)
+        return spliced(_decode_lines(payload))
     check_size(payload)
     lines = [line for line in payload.splitlines() if line.strip(b" \t\0")]
     check_readings(len(lines))
@@ -106,7 +106,7 @@ def json_lines(payload: bytes) -> list[Any] | None:
     for number, line in enumerate(lines):
         with suppress(UndecodableError):
             documents[number] = _decode_json(line)
-    return documents
+    return spliced(documents)
 
 
 def _bounded_text(payload: bytes) -> str:

@@ -11,7 +11,7 @@ import math
 import re
 from typing import Any, Final
 
-from cluster.payloads.decoded import UndecodableError, check_count
+from cluster.payloads.decoded import BROKEN, UndecodableError, check_count
 
 TEXT_BYTES: Final = 256
 """Maximum size of a text payload that becomes an attribute as a whole."""
@@ -52,6 +52,8 @@ _IN_SINGLE_QUOTES = re.compile(r'\\.|"', re.DOTALL)
 _REQUOTED: Final = {'"': '\\"', "\\'": "'"}  # what changes inside 'text' when it becomes "text"
 _WORDS: Final = {"true": "true", "false": "false", "null": "null", "none": "null"}
 _COMMENT = re.compile(r"//|/\*|^#(?![A-Z/])")
+_BEFORE_OBJECT = re.compile(r'[^{["\':]++(?=\{)')
+_NAMES_A_VALUE = re.compile(r"[:=|]")
 _WHITESPACE = re.compile(r"\s*")
 _parse = json.JSONDecoder(strict=False).raw_decode
 
@@ -140,24 +142,40 @@ def _repaired_token(token: re.Match[str]) -> str:
 
 
 def decode_damaged_json(text: str) -> Any:
-    """Decode JSON that a strict parser rejects. Several objects in a row become a list; other trailing text is ignored.
+    """Decode JSON that a strict parser rejects. An object and the objects or lists after it become one list.
+
+    If there is other text between them, or text with a named value after them, the list begins with BROKEN.
 
     Raises:
         UndecodableError: The text cannot be repaired.
     """
     repaired = repaired_json(text)
     documents: list[Any] = []
-    end = 0
+    end, has_unread = 0, False
     try:
-        while not documents or (type(documents[0]) is dict and repaired.startswith("{", end)):
+        while not documents or (type(documents[0]) is dict and repaired.startswith(("{", "["), end)):
             check_count(len(documents))
             document, end = _parse(repaired, end)
             documents.append(document)
             end += len(gap[0]) if (gap := _WHITESPACE.match(repaired, end)) else 0
+            # After a null character, the rest of a C buffer may have objects of an earlier message.
+            if type(documents[0]) is dict and "\0" not in text and (gap := _BEFORE_OBJECT.match(repaired, end)):
+                has_unread |= bool(gap[0].strip(", \t\r\n"))
+                end = gap.end()
     except (json.JSONDecodeError, RecursionError) as error:
         if not documents:
             raise UndecodableError("is malformed or truncated JSON") from error
     # Trailing text is ignored only after an object, or if a null character suggests the rest of a C buffer.
     if end < len(repaired) and type(documents[0]) is not dict and "\0" not in text:
         raise UndecodableError("is not JSON")  # a log line such as `[12] started`
-    return documents[0] if len(documents) == 1 else documents
+    # The rest may be a reading, which must not travel as part of another. The repair has removed its `=` and `|`.
+    if end < len(repaired):
+        has_unread |= ":" in repaired[end:] or _NAMES_A_VALUE.search(text, text.rfind("}") + 1) is not None
+    if has_unread:
+        documents.insert(0, BROKEN)
+    return documents[0] if len(documents) == 1 else spliced(documents)
+
+
+def spliced(documents: list[Any]) -> list[Any]:
+    """Return the readings of JSON values that follow one another: each value, or its elements if it is a list."""
+    return [one for document in documents for one in (document if type(document) is list else [document])]

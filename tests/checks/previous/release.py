@@ -33,6 +33,7 @@ REMOVED = (
     "cluster.config.changes.with_current_defaults",
     "cluster.config.kept_directory",
     "cluster.helpers.timeouts",
+    "cluster.payloads.decoded.TooManyReadingsError",
     "cluster.readings.contents.encoding_of",
     "tests.support.releases.RUN_SCRIPT",
 )

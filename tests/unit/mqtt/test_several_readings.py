@@ -50,6 +50,10 @@ FORMATS = {
     "mixed list": as_json([GLOBEX, 5, ACME]),
     "named values": as_json([named(GLOBEX), named(ACME)]),
     "JSON lines": as_json(GLOBEX) + b"\n" + as_json(ACME),
+    "objects and a comma": as_json(GLOBEX) + b",\n" + as_json(ACME),
+    "objects and a semicolon": as_json(GLOBEX) + b";" + as_json(ACME),
+    "objects and a log line": as_json(GLOBEX) + b"\nERROR\n" + as_json(ACME),
+    "a list after an object": as_json(GLOBEX) + b"\n" + as_json([ACME]),
     "line protocol": line(GLOBEX) + b"\n" + line(ACME),
     "Ultralight": b"customer|globex|truck|T2|temp|19#customer|acme|truck|T1|temp|4",
     "SenML": as_json(records(GLOBEX) + records(ACME)),
@@ -197,8 +201,13 @@ def test_a_payload_that_cannot_be_split_is_delivered_whole(payload):
 @pytest.mark.parametrize("splits", [True, False])
 @pytest.mark.parametrize(
     "payload",
-    [as_json(ACME) + b"\n" + as_json(GLOBEX)[:-3], line(ACME) + b"\ncold,customer=globex 19"],
-    ids=["JSON lines", "line protocol"],
+    [
+        as_json(ACME) + as_json(GLOBEX)[:-3],
+        as_json(ACME) + b"\0" + line(GLOBEX),
+        as_json(ACME) + b"\n" + as_json(GLOBEX)[:-3],
+        line(ACME) + b"\ncold,customer=globex 19",
+    ],
+    ids=["truncated", "after a null", "JSON lines", "line protocol"],
 )
 def test_a_broken_line_may_be_another_customers(payload, splits):
     site = site_with(MqttPayload("hub/#", split=splits))

@@ -36,7 +36,7 @@ def test_a_broken_value_is_the_only_one_that_is_skipped(broken):
     [
         '{"t":21.5,"u":"°C"}\0'.encode(),
         '\0{"t":21.5,\0"u":"°C"}\r\n\0\0'.encode(),
-        '{"t":21.5,"u":"°C"}\0old": 3}'.encode() + b"\xff",
+        '{"t":21.5,"u":"°C"}\0old 3}'.encode() + b"\xff",
         '{"t":21.5,"u":"°C"}'.encode("utf-8-sig"),
         '{"t":21.5,"u":"°C"}'.encode("utf-16"),
         '{"t":21.5,"u":"°C"}'.encode("utf-16-le"),
