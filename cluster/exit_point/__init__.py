@@ -10,6 +10,7 @@ settlement     acknowledges delivered runs
 rounds         acknowledges a round of device readings as one unit
 handover       moves publishers between exit points in a view change
 written        writes released publications to the matched output exactly once
+originals      attaches each split message to its first reading, for the matched output
 release_clock  stamps its rows, so that they have an order across logs
 cuts           commits the matched output for subscriptions that read it
 marks          each publisher's watermark in the matched output

@@ -28,6 +28,7 @@ from cluster.wire.content import (
     take_content,
 )
 from cluster.wire.results import PER_SEPARATOR, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
+from cluster.wire.split import READINGS
 
 FEW = 64
 """The number of values up to which plain Python is as fast as numpy, given numpy's fixed overhead."""
@@ -36,6 +37,7 @@ FEW = 64
 type Value = bool | int | float | str | None
 
 _QOS = ("0", "1", "2")  # how a content begins
+_WITHOUT_PROPERTIES = frozenset(qos + flags for qos in _QOS for flags in "@ABC")  # how a content without any begins
 _decode = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).decode
 
 
@@ -46,7 +48,7 @@ def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[st
     `wire/content.py` describes the content attributes, and the marks that take their place.
     """
     attributes = _decode(publication)
-    text = attributes.get(CONTENT)
+    text, message = attributes.get(CONTENT), attributes.pop(READINGS, None)  # see `originals.py`
     if type(text) is not str or not text.startswith(_QOS):
         if SCOPE_ATTRIBUTE in attributes and str(text).startswith(PER_SEPARATOR):
             return attributes  # a condition's result, in which the same attribute lists the key's attributes
@@ -55,12 +57,15 @@ def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[st
             _drop_content(attributes)
         return {CONTENT: ATTRIBUTES_ONLY, **attributes} if "topic" in attributes else attributes
     if with_payload:
-        if CONTINUED not in attributes and '"expires_s"' not in text:
+        # A name may be written with escapes, so any content with properties could have a forged split message.
+        if message is None and CONTINUED not in attributes and text[:2] in _WITHOUT_PROPERTIES:
             return attributes
         # Readers hide one attribute, so the pieces are joined. An expiry would make a replay skip the message.
         if (content := take_content(attributes)) is None:
             return {CONTENT: ATTRIBUTES_ONLY, **attributes}
-        return {**content_attributes(msgspec.structs.replace(content, expires_s=None), sys.maxsize), **attributes}
+        split_message = msgspec.json.decode(message) if type(message) is str else None
+        content = msgspec.structs.replace(content, expires_s=None, split_message=split_message)
+        return {**content_attributes(content, sys.maxsize), **attributes}
     if text.startswith(ABOUT_HEADS, 1):  # a will or a message on a side topic keeps its mark (`About`)
         mark = Content(about=(take_content(attributes) or Content()).about)
         return {CONTENT: UNSTORED + content_attributes(mark, sys.maxsize)[CONTENT][1:], **attributes}

@@ -24,6 +24,7 @@ from operator import attrgetter
 from cluster.exit_point.handover import Publisher, PublisherKey, Waiting
 from cluster.exit_point.marks import Key, WrittenMarks
 from cluster.exit_point.matched import HitColumns, hits_of, matched_places
+from cluster.exit_point.originals import with_originals
 from cluster.messages import (
     DISK_FULL,
     AppendOutput,
@@ -161,7 +162,8 @@ class Written:
             )
             publisher.covered = max(publisher.covered, run.last_sequence)
             sync |= run.stored
-        return self._next_append(Matched(epoch, rows, matched_runs, hits_of(answers)), sync=sync)
+        hits = with_originals(hits_of(answers), runs)
+        return self._next_append(Matched(epoch, rows, matched_runs, hits), sync=sync)
 
     def takes_round(self, runs: Sequence[Run]) -> bool:
         """Return whether `append_round` can write these readings. It cannot if a publisher has a watermark."""

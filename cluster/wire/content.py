@@ -70,11 +70,13 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     correlation_data: bytes | None = None
     user_property: tuple[tuple[_Text, _Text], ...] = ()
     """Ordered (name, value) pairs. A name may repeat."""
+    split_message: dict[str, str] | None = None
+    """Only in the matched output: the attributes of the split message whose first reading this is (`split.py`)."""
 
     @property
     def has_properties(self) -> bool:
         others = (self.is_text, self.expires_s, self.content_type, self.response_topic, self.correlation_data)
-        return bool(self.user_property or self.about) or others != (None, None, None, None, None)
+        return bool(self.user_property or self.about or self.split_message) or others != (None, None, None, None, None)
 
 
 _decode_properties = msgspec.json.Decoder(Content).decode

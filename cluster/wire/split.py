@@ -19,6 +19,7 @@ original content, so subscribers and links get the payload from it. The further 
 metrics.
 """
 
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
@@ -30,6 +31,9 @@ READINGS: Final = ""
 """The attribute that holds the readings. A line is empty if its reading is withheld."""
 PART: Final = "kittiwake.part"
 """The attribute that numbers the further parts of a divided message, from 2."""
+
+STORED_MARK: Final = b'"split_message":'
+"""Every stored row that has a split message in its content contains these bytes."""
 
 _TOPIC: Final = "topic"
 _MAP_16, _EMPTY_NAME, _TEXT_32 = b"\xde", b"\xa0", b"\xdb"  # msgpack type bytes
@@ -124,6 +128,7 @@ def publications_of(message: bytes, string_bytes: int) -> list[bytes]:
     """Encode each reading of a split message as a publication."""
     attributes = _decode(message)
     (original, lines), topic = parts_of(attributes), attributes[_TOPIC]
+    lines = list(filter(None, lines))  # without those that `narrowed` has removed
     readings = zip(lines, _from_json_lines(attributes[READINGS]), strict=True)
     if PART not in attributes and not original.has_properties and 4 * (2 + max(map(len, lines))) <= string_bytes:
         # Each content fits into one attribute, and all have the same header.
@@ -138,6 +143,29 @@ def publications_of(message: bytes, string_bytes: int) -> list[bytes]:
         _encode({**content_attributes(content, string_bytes), **values, _TOPIC: topic})
         for content, (_, values) in zip(contents, readings, strict=True)
     ]
+
+
+def with_message(reading: bytes, message: bytes) -> bytes:
+    """Attach a split message to its first reading, under the name READINGS, which no client can publish."""
+    attributes = _decode(message)
+    if PART in attributes:  # the first part has the original already
+        return reading
+    original, _ = parts_of(attributes)
+    # An expiry would make a replay skip the message.
+    carried = content_attributes(msgspec.structs.replace(original, expires_s=None), sys.maxsize)
+    stored = {READINGS: attributes[READINGS], **carried, _TOPIC: attributes[_TOPIC]}
+    return _encode({**_decode(reading), READINGS: _to_json(stored).decode()})
+
+
+def take_stored_message(row: bytes) -> tuple[bytes, bytes]:
+    """Return a stored row without the split message in its content, and that message or no bytes."""
+    attributes = _decode(row)
+    content = take_content(attributes)
+    if content is None or not (stored := content.split_message):
+        return row, b""
+    own = content_attributes(msgspec.structs.replace(content, split_message=None), sys.maxsize)
+    lines = stored.pop(READINGS, "").encode()
+    return _encode(own | attributes), _packed(lines, stored)
 
 
 def without_attribute(publication: bytes, name: str) -> bytes:

@@ -26,6 +26,7 @@ queued notifications. In other sessions the SDK keeps the position, and sends th
     cuts          requests cuts from the exit points
     feeding       passes notifications to a session's client, queue or rule
     opening       validates the request, and builds the first cursor
+    originals     replaces the rows of a split message by its original, for an MQTT subscriber
     payload_need  decides whether a row without its payload is a gap
     replays       runs the steps above for all subscriptions, each of which has its state in `state/replay.py`
 """

@@ -5,10 +5,13 @@ ordinary session they bypass the queue, and travel in frames of their own: the c
 duplicates of the later publications that its other subscriptions have received.
 """
 
+from functools import partial
+
 import msgspec
 import numpy as np
 
 from cluster.config import Config
+from cluster.connection_point.past.originals import with_originals
 from cluster.connection_point.queue.chunk import Chunk, joined
 from cluster.connection_point.rules import rule_past
 from cluster.connection_point.rules.audience import addressed, with_payloads, without_internal
@@ -79,6 +82,8 @@ class Feeding:
         cost_us = RULE_COST if has_rule else plain_cost_us
         cost_us = cost_us if replay.is_live else max(cost_us, STORED_COST_MIN)
         taken = _take(buffer, min(space, budget_us // cost_us + 1), self.batch_bytes)
+        if buffer is replay.rows:  # a live notification could have a forged one
+            taken = with_originals(taken, replay.marks, partial(self._takes_original, session, replay))
         chunk = _new_of(replay, taken)
         replay.save(chunk)
         if may_imitate(chunk.payload):
@@ -100,6 +105,10 @@ class Feeding:
             return chunk
         form, stored = decode_normal(held.normal_form), self._imitations.stored
         return with_payloads(chunk, [stored(one, chunk.runs[run][0], form) for run, _, one in chunk.publications()])
+
+    def _takes_original(self, session: Session, replay: Replay, message: bytes) -> bool:
+        is_mqtt = self._table.is_mqtt(session) if session.durable is None else session.durable.mqtt is not None
+        return is_mqtt and replay.number not in session.rule_subscriptions and session.permission.admits(message)
 
     def _deliver(self, session: Session, replay: Replay, chunk: Chunk) -> None:
         if replay.number in session.rule_subscriptions:

@@ -4,6 +4,7 @@ import json
 import random
 
 import aiomqtt
+import msgspec
 import pytest
 from click.testing import CliRunner
 
@@ -12,13 +13,14 @@ from actors.services.web.console.devices import scanning
 from actors.services.web.console.devices.directory import Directory
 from cluster import connect
 from cluster.config import config_from
+from cluster.exit_point.matched import stored_attributes
 from cluster.output import adopting
 from cluster.output.disk import LocalDisk
 from cluster.output.reader import open_log
 from cluster.output.tidying import TidySettings
 from cluster.users.document import Role
 from cluster.users.permission import Permission
-from cluster.wire.content import Content
+from cluster.wire.content import CONTENT, Content, take_content
 from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.conversation import conversation
 from tests.support.output.commands import write
@@ -102,7 +104,7 @@ async def test_a_replay_and_a_sink_that_reads_it_get_the_original_bytes(tmp_path
 
 @pytest.mark.full
 @conversation
-async def test_an_mqtt_subscriber_with_since_gets_the_original_of_a_split_message_once_it_is_live(tmp_path):
+async def test_an_mqtt_subscriber_with_since_gets_the_original_of_a_split_message(tmp_path):
     stored, live = b"m n=1\nm n=2", b"m n=3\nm n=4"
     async with edge_broker(tmp_path, output=OUTPUT) as broker, aiomqtt.Client("127.0.0.1", broker.mqtt_port) as device:
 
@@ -111,10 +113,15 @@ async def test_an_mqtt_subscriber_with_since_gets_the_original_of_a_split_messag
 
         await device.publish("t", stored, qos=1)
         await device.subscribe("where/true since 1h/t", qos=1)
-        assert [json.loads(one)["n"] for one in await received(2)] == [1, 2]
+        assert await received(1) == [stored]
         for payload in (live, b"end"):
             await device.publish("t", payload, qos=1)
         assert await received(2) == [live, b"end"]
+        many = b"\n".join(b"m n=%d" % n for n in range(1000))  # its rows are read in several batches
+        for payload in (many, b"end"):
+            await device.publish("u", payload, qos=1)
+        await device.subscribe("where/true since 1h/u", qos=1)
+        assert await received(2) == [many, b"end"]
 
 
 @pytest.mark.full
@@ -141,9 +148,20 @@ async def test_a_replay_of_a_split_message_gives_a_role_only_its_readings(tmp_pa
     async with edge_broker(tmp_path, output=OUTPUT) as broker:
         port = int(broker.mqtt_addresses[0].rpartition(":")[2])
         async with aiomqtt.Client("127.0.0.1", port, username="ana", password="ana") as device:
-            await device.publish("t", b'[{"id": "b", "n": 1}, {"id": "a", "n": 2}]', qos=1)
+            await device.publish("t", b'[{"id": "a", "n": 2}, {"id": "b", "hidden": 1}]', qos=1)
             await device.subscribe("where/true since 1h/#", qos=1)
             assert json.loads((await anext(device.messages)).payload) == {"id": "a", "n": 2}
         async with connect(broker.url, user="ana", password="ana") as client:
             past = await client.subscribe("true", since="1h", before="now")
-            assert [json.loads(one.content) async for one in past] == [{"id": "a", "n": 2}]
+            got = [one async for one in past]
+            assert [json.loads(one.content) for one in got] == [{"id": "a", "n": 2}]
+            assert b"hidden" not in got[0]._payload
+
+
+def test_a_publisher_cannot_forge_the_split_message_of_a_stored_row():
+    forged = {"": "{}\n{}", CONTENT: "0@x", "topic": "other"}
+    for name in ('"split_message"', '"\\u0073plit_message"'):
+        text = f"0D{{{name}:{json.dumps(forged)}}}\n1"
+        assert take_content({CONTENT: text}).split_message == forged
+        row = stored_attributes(msgspec.msgpack.encode({CONTENT: text, "topic": "t"}), with_payload=True)
+        assert take_content(row) == Content(payload=b"1")
