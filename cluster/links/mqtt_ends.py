@@ -37,6 +37,7 @@ from cluster.mqtt.reader import PacketReader
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.topics import is_topic, topic_matches, topic_of_client
 from cluster.uplink.ends import Arrival, Destination, End, Source
+from cluster.uplink.originals import whole_message
 from cluster.uplink.reading import Reading
 from cluster.wire.content import Content
 from cluster.wire.frames import UNTIL_UNPUBLISHED
@@ -257,9 +258,14 @@ class MqttDestination(_MqttEnd, Destination):
         return window - len(self._in_flight) if self.is_open and self.closing is None else 0
 
     def send(self, first_sequence: int, readings: Sequence[Reading | None]) -> int:
-        readings = readings[: self.credit]
-        for sequence, reading in enumerate(readings, first_sequence):
-            self._sent = sequence
+        sent, credit = 0, self.credit
+        while sent < len(readings) and credit:
+            reading, sequence, count = readings[sent], first_sequence + sent, 1
+            if (message := whole_message(readings, sent)) is not None:  # the original stands for all its readings
+                original, own = message
+                reading, count = replace(own[-1], content=original), len(own)
+            sent, credit = sent + count, credit - 1
+            self._sent = sequence + count - 1
             if reading is None:
                 self.refused[sequence] = "it may no longer leave"
             elif not reading.is_withdrawal:  # which `withdraw` sends
@@ -269,7 +275,7 @@ class MqttDestination(_MqttEnd, Destination):
                 if reason := self._publish(packet, sequence):
                     self.refused[sequence] = reason
         self._advance_window()
-        return len(readings)
+        return sent
 
     def withdraw(self, key: str) -> None:
         if is_topic(key) and self._broker_limits.retain_available != 0:

@@ -10,6 +10,7 @@
     destination   the announcing publisher
     interest      what the destination wants, and what it wanted before an outage
     forms         converts a reading between its received, stored and sent forms
+    originals     lets the original of a split message cross together with its readings
     dating        corrects the times of a gateway whose clock is wrong
     privacy/      the rules that decide what may leave a site
     store         what the outbox keeps on disk, and the interface of the disk

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import msgspec
 
 from cluster.language.normal import NormalForm
-from cluster.uplink.reading import Reading
+from cluster.uplink.reading import Place, Reading
 from cluster.uplink.reports import PlacedReports
 
 EVERYTHING: NormalForm = ((),)  # one `or` branch without tests
@@ -31,6 +31,7 @@ class Arrival(msgspec.Struct, array_like=True, gc=False):
     """When the source accepted the reading, on the source's clock."""
     is_replay: bool = False
     """Whether it is a retained value that is delivered because of a new subscription."""
+    place: Place | None = None
 
 
 class End(ABC):
@@ -177,7 +178,8 @@ class Destination(End):
         """Send as many of these consecutive readings as flow control allows, and return their number.
 
         A new connection starts with the first unacknowledged reading. None stands for a numbered reading that must no
-        longer leave, and only uses up its number. `valid_for_ms` and the content's expiry count from now.
+        longer leave, and only uses up its number. The readings of a whole message (`originals.py`) are sent together,
+        even beyond the credit. `valid_for_ms` and the content's expiry count from now.
         """
 
     @abstractmethod

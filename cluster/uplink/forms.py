@@ -187,9 +187,8 @@ def reading_of(arrival: Arrival) -> Reading:
         key = retained_key(topic)
         if content.payload:
             valid_for_ms = UNTIL_UNPUBLISHED if content.expires_s is None else max(1000 * content.expires_s, 1)
-    return Reading(
-        attributes, content, key, valid_for_ms, arrival.publisher, arrival.time_us, arrival.instance, arrival.sequence
-    )
+    origin = arrival.publisher, arrival.time_us, arrival.instance, arrival.sequence
+    return Reading(attributes, content, key, valid_for_ms, *origin, place=arrival.place)
 
 
 def encoded(reading: Reading, string_bytes: int, attributes_max: int) -> bytes:

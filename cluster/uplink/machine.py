@@ -18,6 +18,7 @@ the order of arrival. Its *form* is what remains to be sent after the privacy ru
 """
 
 from collections import deque
+from itertools import islice
 
 from cluster.language import normal_matches
 from cluster.language.normal import NormalForm
@@ -27,6 +28,7 @@ from cluster.uplink.dating import Now
 from cluster.uplink.ends import EVERYTHING, RECONNECT, Destination, End, Source
 from cluster.uplink.forms import KEYLESS, NOTICE, Route
 from cluster.uplink.interest import UpstreamInterest
+from cluster.uplink.originals import readings_left
 from cluster.uplink.outbox import ROW_BYTES, Outbox
 from cluster.uplink.progress import ProgressReporter
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
@@ -409,9 +411,11 @@ class Uplink:
         store = self._outbox.store
         # One reading is examined alone first, because it may be held back for minutes, and with it all the others.
         first = store.waiting(place, count=1, limit_bytes=1) if limit > 0 else []
-        if not first or self._must_wait(self._form(first[0].entry, is_replaced=first[0].key is None)):
+        if not first or self._must_wait(form := self._form(first[0].entry, is_replaced=first[0].key is None)):
             return False
         rows = store.waiting(place, min(max(limit, LOOKAHEAD), BATCH), BATCH_BYTES)
+        if isinstance(form, Leaves) and len(rows) <= (left := readings_left(form.reading)):
+            rows = store.waiting(place, left + 1, 2 * NUMBERED_BYTES)  # all readings of its message
         self._number_rows(rows, limit, prepared)
         return True
 
@@ -438,9 +442,16 @@ class Uplink:
         earlier: list[Reading] = []  # summaries that must be sent before the next reading
         for row in rows:
             form = self._form(row.entry, is_replaced=row.key is None)
+            reading = form.reading if isinstance(form, Leaves) else None
+            # The readings of a message are numbered together, so that its original can be sent with them. If they do
+            # not fit, they come first in a later turn, and only there may they exceed the limit.
+            left = readings_left(reading)
+            if reading is not None and reading.place is not None and not reading.place.index:
+                if done and (done + left >= len(rows) or len(numbered) + left >= limit):
+                    break
+                limit = max(limit, left + 1)
             if len(numbered) >= limit or self._must_wait(form):
                 break
-            reading = form.reading if isinstance(form, Leaves) else None
             if reading is None or not self._is_wanted(reading):
                 self._count_discarded(UNWANTED if reading is not None else _outcome(form))
                 reading = None
@@ -551,7 +562,8 @@ class Uplink:
             return
         self._sent = max(self._sent, destination.acknowledged)
         while self._may_send and (credit := self._credit) and self._sent < outbox.state.last_sequence:
-            readings, prepared = prepared[:credit] or self._prepare_resend(credit), []
+            count = credit + (readings_left(prepared[credit - 1]) if len(prepared) > credit else 0)
+            readings, prepared = prepared[:count] or self._prepare_resend(credit), []
             count = destination.send(self._sent + 1, readings) if readings else 0
             self._sent += count
             if count:
@@ -572,7 +584,9 @@ class Uplink:
         """Return the next numbered readings to send, under the current privacy rules."""
         readings: list[Reading | None] = []
         first = self._sent - self._outbox.state.acknowledged
-        for one in self._outbox.numbered[first : first + min(credit, RESEND_BATCH)]:
+        for one in islice(self._outbox.numbered, first, None):
+            if len(readings) >= min(credit, RESEND_BATCH) and not readings_left(readings[-1]):
+                break
             if one.sequence in self._break_reasons:
                 readings.append(None)
                 continue

@@ -9,6 +9,18 @@ from cluster.messages import Definition
 from cluster.wire.content import Content
 
 
+class Place(msgspec.Struct, array_like=True, gc=False):
+    """Where a reading stands in its split message (`originals.py`)."""
+
+    message: bytes
+    """A digest that identifies the message."""
+    index: int
+    count: int  # the number of readings in the message
+    payload: bytes = b""
+    """The original payload, which only the first reading has, with its content type."""
+    content_type: str | None = None
+
+
 class Reading(msgspec.Struct, array_like=True, gc=False):
     """A publication with everything that travels beside its attributes. The outbox stores the fields by position."""
 
@@ -34,6 +46,8 @@ class Reading(msgspec.Struct, array_like=True, gc=False):
     """For a condition's result, that condition and those that it consumes, as they were defined at the time."""
     summary_of: tuple[str, str] | None = None
     """For a summary: the id of its report, and the fingerprint of the privacy rules that its readings have passed."""
+    place: Place | None = None
+    """For a reading of a split message whose original may cross with it."""
 
     @property
     def is_withdrawal(self) -> bool:

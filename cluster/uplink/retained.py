@@ -9,7 +9,8 @@ The request stays on disk until the source confirms it, so a crash in between lo
 its retained values. To skip the unchanged ones, the outbox stores a *fingerprint* of the last value under each key.
 When the destination loses its state, the fingerprints are deleted, so that every value is forwarded again.
 
-If a message was split into several readings, they are all forwarded under its key, so the last one stays retained.
+If a message was split into several readings, they are all forwarded under its key. It stays retained whole if its
+original crosses (`originals.py`), and otherwise its last reading does.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,10 +22,11 @@ from msgspec.structs import replace
 from cluster.mqtt.publishing import retained_key
 from cluster.uplink.ends import Destination, Source
 from cluster.uplink.forms import TOPIC, Route
+from cluster.uplink.originals import arrivals_of
 from cluster.uplink.reading import Reading
 from cluster.uplink.store import TAKEN_PREFIX, Numbered, OutboxStore, decode_entry
 from cluster.wire.frames import UNTIL_UNPUBLISHED
-from cluster.wire.split import PART, READINGS, is_further_part, publications_of
+from cluster.wire.split import PART, READINGS, is_further_part
 
 DESTINATION = "destination"  # the name of this module's record in the store
 _UNRETAINED = "live "
@@ -118,8 +120,7 @@ class RetainedValues:
                 yield reading
                 continue
             # Only a link from an MQTT broker gets a split message, which is new or known as a whole.
-            parts = publications_of(arrival.publication, string_bytes=1 << 32)
-            yield from filter(None, (incoming(replace(arrival, publication=one)) for one in parts))
+            yield from filter(None, map(incoming, arrivals_of(arrival)))
 
     def _record_if_new(self, reading: Reading, running_us: int, is_replay: bool = False) -> bool:
         """Return whether a reading must be forwarded, and if so, update the fingerprint of its key."""

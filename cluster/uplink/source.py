@@ -13,8 +13,10 @@ from cluster.language.normal import NormalForm
 from cluster.language.tree import all_of
 from cluster.uplink.client import ProtocolClient
 from cluster.uplink.ends import RECONNECT, Arrival, Source
+from cluster.uplink.originals import arrivals_of
 from cluster.wire import columns, frames, retention
 from cluster.wire.columns import UINT32, UINT64
+from cluster.wire.split import is_split
 
 WANTED, SCOPE, WITHDRAWALS, FIRST_FIXED = range(4)
 """The numbers of the subscriptions: what the destination wants, the whole scope, withdrawn keys, and fixed filters."""
@@ -146,6 +148,7 @@ class SubscribingSource(ProtocolClient, Source):
             reports_handed=True,
             forwards=True,
             knows_empties=True,
+            takes_originals=True,
         )
 
     def _subscribe_frame(self, request: int, number: int, text: str, *, wakes: bool) -> frames.Subscribe:
@@ -232,7 +235,8 @@ class SubscribingSource(ProtocolClient, Source):
                 last_position = position
                 if not is_auxiliary:
                     is_replay = bool(flags & frames.GIVEN)
-                    self.arrivals.append(Arrival(publication, publisher, instance, sequence, time_us, is_replay))
+                    arrival = Arrival(publication, publisher, instance, sequence, time_us, is_replay)
+                    self.arrivals += arrivals_of(arrival) if is_split(publication) else [arrival]
         self.mark = (session, last_position)
 
 

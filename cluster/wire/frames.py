@@ -176,6 +176,8 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     """Whether the client expects the attribute `kittiwake.empty`. Otherwise it is removed from the notifications."""
     knows_delays: bool = False
     """Whether the client understands bit 3 of `Notify.redelivered`. Otherwise its login ends the delays of refusals."""
+    takes_originals: bool = False
+    """Whether a durable session gets a split message as one notification, if it matches all of its readings."""
 
     def __repr__(self) -> str:
         """Omit the password, because frames can appear in logs."""
@@ -229,7 +231,8 @@ class Original(Frame, frozen=True, array_like=True, tag=27, gc=False):
 
     If the cluster's payload rules split it into exactly those readings, the cluster treats them as a split MQTT
     message. Otherwise they are ordinary publications. Up to 1,000 of them need credit only for the first, but
-    ordinary publications beyond a rate limit are then rejected.
+    ordinary publications beyond a rate limit are then rejected. A client that `forwards` may have other payload
+    rules: its readings count as they are if its role has `carry` or no restriction, and else their number must agree.
     """
 
     message: bytes

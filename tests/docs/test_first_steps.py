@@ -51,9 +51,9 @@ def test_only_the_readings_of_a_programmed_device_count_as_readings():
     assert {device_name(one, ["station"]) for one in messages} == {"pump"}
 
 
-def test_the_settings_for_telegraf_and_sparkplug_fit_the_broker():
-    *_, telegraf, sparkplug = (yaml.safe_load(block) for block in blocks(SOFTWARE, "yaml"))
-    assert [config_from(one).mqtt.payloads[0].split for one in (telegraf, sparkplug)] == [True, False]
+def test_the_settings_for_telegraf_fit_the_broker():
+    *_, telegraf = (yaml.safe_load(block) for block in blocks(SOFTWARE, "yaml"))
+    assert config_from(telegraf).mqtt.payloads[0].split
     (consumer,) = tomllib.loads(*blocks(SOFTWARE, "toml"))["inputs"]["mqtt_consumer"]
     assert consumer["max_undelivered_messages"] == config_from({}).mqtt.in_flight_messages
 

@@ -156,10 +156,14 @@ def formats():
     outbox += describe_types(summaries=Page)
     # The definitions in an outbox never have zones, and earlier releases ignore that last field.
     outbox = [re.sub(r"(16\?: str)\n +17\?: bytes", r"\1", one) for one in outbox]
+    # They also ignore a reading's place in its split message, and send the reading alone.
+    of_originals = r"\n +split_message\?: .*|\n    12\?: array(?:\n {6}.*)+"
+    originals = [found.strip() for one in outbox for found in re.findall(of_originals, one)]
+    outbox = [re.sub(of_originals, "", one) for one in outbox]
     # Earlier releases ignore the last fields of a session's and the coordinator's state, so each is a format too.
     last = SavedState.__struct_fields__.index("retries")
     state, retries = re.split(rf"\n(?=  {last}\?)", describe_types(state=SavedState)[0])
-    retries, default_expiry = retries.rsplit("\n", 1)
+    retries, default_expiry, takes_originals = retries.rsplit("\n", 2)
     state, drop_totals, shared_matches, expects_reader, blocks_all = state.rsplit("\n", 4)
     sessions += [state, *describe_types(notification=StoredNotification, filter=NormalForm, rule=RuleStatus)]
     sessions += describe_types(birth=SavedBirth, cut=DivisionCut)
@@ -195,6 +199,7 @@ def formats():
         Format("blocking-sessions", 1, [blocks_all.strip(), role_policy.strip()]),
         Format("refusal-delays", 1, [retries.strip()]),
         Format("default-expiry", 1, [default_expiry.strip()]),
+        Format("originals", 1, [*originals, takes_originals.strip()]),
         Format("share-within", 2, [share_within.strip()]),
         Format("deleted-sessions", 1, [deleted_sessions.strip()]),
         Format("map-quantities", 1, [map_quantities.strip()]),

@@ -15,7 +15,7 @@ from itertools import chain, islice, takewhile
 from cluster.config import Config
 from cluster.connection_point.clients.sweep import Sweep
 from cluster.connection_point.delivery.older_values import OlderValues
-from cluster.connection_point.delivery.split_messages import is_mqtt_subscriber
+from cluster.connection_point.delivery.split_messages import forwarder_takes, is_forwarder, is_mqtt_subscriber
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import Journal, SaveWatermarks
 from cluster.connection_point.queue import deduplication
@@ -205,6 +205,8 @@ class InitialDelivery:
         self, session: Session, initial: Initial, most: int
     ) -> tuple[list[RetainedPublication], list[RetainedPublication]]:
         def takes_original(message: bytes) -> bool:
+            if is_forwarder(session):
+                return forwarder_takes(message, initial.normal_form) and session.permission.admits(message)
             is_plain = is_mqtt_subscriber(self._table, session) and initial.number not in session.rule_subscriptions
             return is_plain and session.permission.admits(message)
 

@@ -16,7 +16,7 @@ from cluster.connection_point.delivery.notification_shares import can_merge, mer
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
 from cluster.connection_point.delivery.prompt_subscribers import PromptSubscribers
 from cluster.connection_point.delivery.run_tokens import RunTokens, Token, tokens_of
-from cluster.connection_point.delivery.split_messages import SplitMessages, is_mqtt_subscriber
+from cluster.connection_point.delivery.split_messages import SplitMessages, is_forwarder, is_mqtt_subscriber
 from cluster.connection_point.hand_back.leavers import FormerMember, LeavingMembers
 from cluster.connection_point.journal import Journal, RemovePublisher, SaveWatermarks
 from cluster.connection_point.past.replays import Replays
@@ -197,7 +197,7 @@ class NotificationIntake:
                     # A durable session gets only what is on disk, so its subscriber now waits for this batch.
                     can_wait &= session.durable is None
                     self._enqueue(session, results, tokens, runs)
-            if splits is not None and chunk.run and is_mqtt_subscriber(self._table, session):
+            if splits is not None and chunk.run and (is_forwarder(session) or is_mqtt_subscriber(self._table, session)):
                 chunk = splits.restored(session, chunk, repeated_splits)
             if (arrival := session.arrival) is not None and chunk.run and arrival.keeps(chunk):
                 if self._table.is_mqtt(session) or session.outbox.half_fits(arrival.count, arrival.size):

@@ -6,8 +6,10 @@ readings. A subscriber to `t > 5` matches two of them, and receives the whole pa
 The readings form one `Run` of consecutive sequence numbers, and therefore arrive in one Deliver message. They are
 replaced before they are queued, so QoS 1 and 2 need no special case. `message` is an index into `Deliver.splits`.
 
+An uplink or link gets the original too, if it matches all readings (`uplink/originals.py`).
+
 The readings stay separate for an SDK client, for a user who may not receive all of them, and for a subscription with a
-rule. The matched output stores only the readings, so a subscription with `since` gets the original only while live.
+rule. `past/originals.py` does the same for the stored rows of a subscription with `since`.
 """
 
 from collections import Counter
@@ -25,7 +27,7 @@ from cluster.language import decode_normal, normal_matches
 from cluster.messages import Run
 from cluster.mqtt.subscribing import carried_text
 from cluster.wire.columns import UINT32, UINT64, cut, pack, u32, unpack
-from cluster.wire.split import readings_in
+from cluster.wire.split import PART, readings_in
 
 
 class _Row(msgspec.Struct, gc=False):  # one notification of a Chunk
@@ -41,6 +43,17 @@ def is_mqtt_subscriber(table: ClientTable, session: Session) -> bool:
         return table.connections[session.connection].is_mqtt
     # A migrating session queues notifications before `durable.mqtt` is set, so read the protocol from a subscription.
     return any(carried_text(one.filter) for one in islice(session.subscription_texts.values(), 1))
+
+
+def is_forwarder(session: Session) -> bool:
+    """Return whether a session is that of an uplink or link, which takes the originals too."""
+    return session.durable is not None and session.durable.takes_originals
+
+
+def forwarder_takes(message: bytes, normal_form: bytes) -> bool:
+    """Return whether a forwarder's subscription gets a retained split message whole, because it matches all of it."""
+    attributes, form = msgspec.msgpack.decode(message), decode_normal(normal_form)
+    return PART not in attributes and all(normal_matches(form, one) for one in readings_in(attributes))
 
 
 class SplitMessages:
@@ -85,7 +98,7 @@ class SplitMessages:
         message = lookups[0].get(first) if fast_paths.ENABLED and len(lookups) == 1 else None
         if message is not None and message == lookups[0].get(last):
             # The usual case, a chunk that begins and ends in the same message, needs no work for each reading.
-            original = self._original(session, message, chunk.numbers, run=0, sequence=last)
+            original = self._original(session, message, chunk.numbers, len(chunk), run=0, sequence=last)
             return chunk if original is None else _chunk_of(chunk, [original])
         numbers = cut(chunk.numbers, [4 * count for count in unpack(UINT32, chunk.matches)])
         payloads = chunk.payloads()
@@ -96,7 +109,9 @@ class SplitMessages:
             original = None
             if message is not None:
                 matched = b"".join([one.numbers for one in readings])
-                original = self._original(session, message, matched, readings[-1].run, readings[-1].sequence)
+                original = self._original(
+                    session, message, matched, len(readings), readings[-1].run, readings[-1].sequence
+                )
             outgoing += readings if original is None else [original]
         return _chunk_of(chunk, outgoing)
 
@@ -112,12 +127,17 @@ class SplitMessages:
                 parts.append(own if number in session.rule_subscriptions else self.restored(session, own))
         return parts
 
-    def _original(self, session: Session, message: int, numbers: bytes, run: int, sequence: int) -> _Row | None:
+    def _original(
+        self, session: Session, message: int, numbers: bytes, count: int, run: int, sequence: int
+    ) -> _Row | None:
         """Return the notification that replaces a message's readings, or None if they must stay separate.
 
-        `run` and `sequence` are those of the last reading that has matched, by which a migrating session deduplicates.
+        `count` readings have matched. `run` and `sequence` are those of the last, by which a migration deduplicates.
         """
         readings, key = self._runs[message], (message, session.permission.receives)
+        # A forwarder's filter limits what may leave, and the first part of a divided message has its original anyway.
+        if is_forwarder(session) and (count < readings.count or PART in msgspec.msgpack.decode(readings.split)):
+            return None
         if key not in self._permitted:
             self._permitted[key] = session.permission.admits(readings.split)
         hits = unpack(UINT32, numbers)  # a subscription's number occurs once for each reading that it has received

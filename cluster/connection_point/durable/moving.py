@@ -92,7 +92,7 @@ def take_over(
     session.settlement.await_reader(is_expected=state.expects_reader or is_condition)
     session.instance, session.expires_s = state.instance, state.expires_s
     session.settlement.max_deliver = state.max_deliver
-    session.name, session.receives = state.name, state.receives
+    session.name, session.receives, session.takes_originals = state.name, state.receives, state.takes_originals
     session.mqtt = state.mqtt
     session.publishers.inherit(state.recent_digests)
     session.usage.is_owned, session.identity = session.is_owned or state.owned, state.identity or session.identity

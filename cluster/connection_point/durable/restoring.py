@@ -23,6 +23,7 @@ def restore_session(
     session.settlement.max_deliver = state.max_deliver
     session.name = state.name or saved.session
     session.usage.is_owned, session.identity, session.receives = state.owned, state.identity, state.receives
+    session.takes_originals = state.takes_originals
     session.mqtt = state.mqtt
     session.context = state.context
     if state.arriving is not None:

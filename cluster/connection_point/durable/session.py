@@ -93,6 +93,8 @@ class DurableSession(SessionQueue):
         self.identity = ""
         """The `Permission.identity` of the session's user."""
         self.usage = SessionUsage(usage, client_id)
+        self.takes_originals = False
+        """The `Hello.takes_originals` of the latest login, which also applies while the client is away."""
         self.receives: str | None = None
         """The user's receive permission when the session's rules built their state; None if it never had a rule."""
         self.mqtt: MqttState | None = None
@@ -558,6 +560,7 @@ class DurableSession(SessionQueue):
             expects_reader=is_logging_in or self.settlement.reader is Reader.EXPECTED,
             blocks_all=self.settlement.blocks_all,
             retries=self.progress.retries,
+            takes_originals=self.takes_originals,
             default_expires_s=self._config.default_expires_s,
         )
 

@@ -52,6 +52,7 @@ class SavedState(msgspec.Struct, array_like=True):
     blocks_all: bool = False  # `Settlement.blocks_all`
     retries: dict[int, Retry] = {}  # the delays of refused notifications, by queue position
     default_expires_s: int = 3600  # the broker's default for `expires_s`; the releases that did not save it had an hour
+    takes_originals: bool = False  # `DurableSession.takes_originals`
 
     def expiry_under(self, default_s: int) -> int:
         """Return the session's `expires_s`. An SDK session that has the default follows it when it is raised."""

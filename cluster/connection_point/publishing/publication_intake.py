@@ -30,7 +30,7 @@ from cluster.conditions.runner import PublishResults
 from cluster.config import Config
 from cluster.config.ngsi import RECORD_KEY_PREFIX, SERVER_CLIENT_ID
 from cluster.connection_point.journal import Journal
-from cluster.connection_point.publishing.originals import split_message_of
+from cluster.connection_point.publishing.originals import sender_of, split_message_of
 from cluster.connection_point.publishing.outcomes import OutcomeCounters
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
 from cluster.connection_point.publishing.unstored import UnstoredPublications
@@ -176,7 +176,9 @@ class PublicationIntake:
         if count == 1 and publications.is_mqtt and is_split(payload):
             count, split = reading_count(payload), payload
         elif original and count <= READINGS_MAX:
-            split = split_message_of(frame, original, self._payloads, session.permission.user, self._limits)
+            connection = self._table.connection_of(session)
+            sender = sender_of(session.permission, forwards=connection is not None and connection.forwards)
+            split = split_message_of(frame, original, self._payloads, session.permission.user, self._limits, sender)
             if (budget := publications.budget) is not None:
                 budget.publish(0, max(len(split) - size, 0), self._clock.now_ms)  # `charge` adds `size`
                 # Only a real split message may overshoot a rate limit. A client cannot know, so it is not cut off.

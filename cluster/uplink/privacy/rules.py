@@ -33,7 +33,8 @@ from cluster.uplink.privacy.never import Never
 from cluster.uplink.privacy.payloads import Mask, checked_content, is_json_document, is_lines
 from cluster.uplink.privacy.results import NOT_COMPUTED, Computed, Hiding, computed_of, refusal_of
 from cluster.uplink.privacy.settings import ALL, NONE, PrivacySettings
-from cluster.uplink.reading import Leaves, Reading, Withheld
+from cluster.uplink.reading import Leaves, Place, Reading, Withheld
+from cluster.wire.content import Content
 from cluster.wire.reserved import RECORD_ATTRIBUTES
 from cluster.wire.results import DERIVED_ATTRIBUTE, HIDDEN, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
 from cluster.wire.split import is_further_part
@@ -119,6 +120,22 @@ class Privacy:
 
     def apply(self, reading: Reading) -> Leaves | Withheld:
         """Return what may leave of a reading, which is changed in place, or the label of the rule that withholds it."""
+        if (place := reading.place) is None or not self._has_rules:
+            return self._apply(reading)
+        raw = dict(reading.attributes)
+        verdict = self._apply(reading)
+        if reading.attributes != raw or not (place.index or self._passes_original(place, str(raw.get(TOPIC)))):
+            reading.place = None  # the original of its message must not leave
+        return verdict
+
+    def _passes_original(self, place: Place, topic: str) -> bool:
+        """Return whether a split message could leave unchanged as a whole. It may have more than its readings show."""
+        raw = self._payloads.attributes_again(topic, place.payload, place.content_type, "", {})
+        whole = Reading(dict(raw), Content(payload=place.payload, content_type=place.content_type))
+        is_unchanged = isinstance(self._apply(whole), Leaves) and whole.attributes == raw
+        return is_unchanged and whole.content is not None and whole.content.payload == place.payload
+
+    def _apply(self, reading: Reading) -> Leaves | Withheld:
         if reading.publisher.startswith(PUBLISHER_PREFIX):
             return self._apply_to_result(reading)
         if reading.key.startswith(INTERNAL_KEYS) or not RECORD_ATTRIBUTES.isdisjoint(reading.attributes):

@@ -1,7 +1,8 @@
-"""Split messages across links: each reading crosses once, as a publication of its own."""
+"""Split messages across links: each reading crosses once, and so does the original if all of them do."""
 
 import json
 
+import cbor2
 import pytest
 
 from actors.services.links.running import LinkSettings, running_link
@@ -10,7 +11,7 @@ from cluster.links.directions import LinkOptions
 from cluster.payloads.reader import PayloadReader
 from cluster.uplink.settings import BrokerSettings
 from tests.support.brokers.edge import edge_broker, write_users
-from tests.support.brokers.links import linked, publish, replayed, retained_at
+from tests.support.brokers.links import linked, publish, replayed, retained_at, subscribed
 from tests.support.brokers.ways_in import _gateway as running_uplink
 from tests.support.conversation import conversation
 from tests.support.inputs.sparkplug import BIRTH, DATA
@@ -115,4 +116,88 @@ async def test_a_customer_at_the_other_end_gets_no_reading_of_another(tmp_path, 
                 await publish(truck, "log/a", payload)
             expected = [9] if rules else [3, 9]
             assert [one.attributes["temp"] for one in await take(arrivals, len(expected))] == expected
+        await Device.close_all()
+
+
+PACKS = [
+    LINES,
+    cbor2.dumps([{"truck": "c", "temp": 1}, {"truck": "a", "temp": 2}]),
+    b"air,truck=c temp=1\nbroken line\nair,truck=a temp=2",
+    json.dumps([{"truck": "a", "temp": n} for n in range(999)] + [{"truck": "c", "temp": 0}]).encode(),
+    b"end",
+]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_backlog", [False, True], ids=["live", "backlog"])
+@pytest.mark.parametrize("way", ["uplink", "restricted uplink", "link", "from mqtt", "to mqtt"])
+@conversation
+async def test_a_subscriber_at_the_other_end_gets_the_original_once_and_a_customer_its_readings(
+    tmp_path, way, is_backlog
+):
+    for name in ("home", "city"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "secret").write_text("home")
+    role = {"publish": "topic starts_with 'log/'", "carry": way != "restricted uplink"}
+    write_users(tmp_path / "city", home=role, c={"receive": 'truck == "c"'}, ana={"receive": "all"})
+    async with edge_broker(tmp_path / "home") as home, edge_broker(tmp_path / "city") as city:
+
+        async def subscriber(user, name):
+            device = await Device().connect(city.mqtt_port, name, username=user, password=user.encode())
+            await device.subscribe("log/#")
+            return device
+
+        async def received(device, count):
+            return [(await device.message())[1] for _ in range(count)]
+
+        def forwarder():
+            url = f"mqtt://127.0.0.1:{city.mqtt_port}" if way == "to mqtt" else city.url
+            upstream = BrokerSettings(url, "home", str(tmp_path / "secret"))
+            if way.endswith("uplink"):
+                return running_uplink(tmp_path / "outbox", home.url, upstream)
+            source = f"mqtt://127.0.0.1:{home.mqtt_port}" if way == "from mqtt" else home.url
+            return linked(tmp_path / "link", source, upstream, topics=["log/#"], sends_all=True)
+
+        async def send():
+            for payload in PACKS:
+                await publish(truck, "log/a", payload)
+            await publish(truck, "log/kept", LINES, retain=True)
+
+        truck, ana, customer = (
+            await Device().connect(home.mqtt_port),
+            await subscriber("ana", "a"),
+            await subscriber("c", "c"),
+        )
+        if is_backlog:
+            async with forwarder():
+                pass
+            await send()
+        async with forwarder():
+            if not is_backlog:
+                await send()
+            got = await received(ana, len(PACKS) + 1)
+            assert [one for one in got if one != LINES] == PACKS[1:]
+            assert {json.loads(one)["truck"] for one in await received(customer, 5)} == {"c"}
+            assert await received(await subscriber("ana", "late"), 1) == [LINES]
+        await Device.close_all()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("privacy", "has_original"),
+    [("{without: [name]}", True), ("{without: [driver]}", False), ("{never: exists driver}", False)],
+)
+@conversation
+async def test_the_original_crosses_only_if_no_privacy_rule_changes_or_withholds_a_reading(
+    tmp_path, privacy, has_original
+):
+    for name in ("home", "city"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "rules.yaml").write_text(f"privacy: {privacy}")
+    payload = b'[{"temp": 1}, {"temp": 2, "driver": 7}]'
+    async with edge_broker(tmp_path / "home") as home, edge_broker(tmp_path / "city") as city:
+        truck, ana = await Device().connect(home.mqtt_port), await subscribed(city.mqtt_port, "ana", "log/#")
+        async with linked(tmp_path / "link", home.url, city.url, tmp_path / "rules.yaml", sends_all=True):
+            await publish(truck, "log/a", payload)
+            assert (await ana.message())[1] == (payload if has_original else b'{"temp":1}')
         await Device.close_all()
