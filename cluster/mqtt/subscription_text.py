@@ -10,7 +10,7 @@ MQTT has no field for a content filter, and client libraries differ in what they
 
 A `?` is also an ordinary character in topics, as in `Door open?` and `shop/item?id=5`. By default, a subscription with
 a suffix therefore has both meanings: it also matches the *literal* topic filter, in which the `?` is part of a topic.
-Text after a `?` that does not parse has only that meaning.
+Text after a `?` that does not parse has only that meaning, unless it is clearly a mistyped filter.
 
 If several are used, all must match. One of the filters may end with `then` and a rule, and the text may start with
 `$share/GROUP/`. The whole text identifies the subscription, so a different filter creates a different subscription.
@@ -66,6 +66,8 @@ A `?` does not qualify if it ends a topic level or is followed by another `?`.
 """
 _LIKE_A_FILTER = re.compile(r"[<>=]|\bthen\b|\bsince\s+\d|\$\w|\w\(")
 """Signs of a filter: a comparison, a rule, a context variable or a function call."""
+_UNLIKE_A_QUERY = re.compile(r"[<>]|\s!?=|=\s|\s(?:and|or|then|since)\b")
+"""Signs that such a text is not the query of a URL, which many topics imitate."""
 _LIKE_AN_EXPRESSION = re.compile(r"[+*]| [-/] |\b(?:abs|lower|any|all)\(")
 _REST_OF_A_DIVISION = re.compile(r" |[^/?]*(?:[<>]|[ =!]=)")
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,17})(\.[0-9]{1,30})?")
@@ -202,7 +204,8 @@ def _read_suffix(asked: str, limits: FilterLimits, *, has_both: bool) -> _Suffix
     try:
         condition, warning = _behind_topics(text, limits)
     except FilterError as error:
-        is_mistyped = not may_be_literal and _LIKE_A_FILTER.search(text)
+        # Granting a mistyped filter as a topic would make its subscriber miss every message.
+        is_mistyped = _LIKE_A_FILTER.search(text) and (not may_be_literal or _UNLIKE_A_QUERY.search(text))
         if error.limit is not None or is_mistyped or not is_topic_filter:
             raise
         return _Suffix(asked, warning=f"treated as a plain topic, because the text after ? is not a filter: {error}")

@@ -11,7 +11,7 @@ from tests.support.mqtt.steps import in_cluster
 
 
 @pytest.mark.parametrize(
-    "text", ["where/x > $a/#", "air/#?true then only x > $a", "$SYS/#?near(value, value, $lat, $lon, 5)"]
+    "text", ["where/x > $a/#", "air?true then only x > $a", "$SYS/#?near(value, value, $lat, $lon, 5)"]
 )
 def test_a_subscription_with_a_name_is_refused(text):
     async def body(_, port, __):

@@ -22,7 +22,7 @@ def subscribe(text):
         (PublishPacket("depot/door", b"1", 1, True, packet_id=1), "publication refused", "'depot/door': permission"),
         (PublishPacket("$SYS/broker/uptime", b"1"), "publication refused", "reserved for the broker"),
         (subscribe("where/temp >> 8/#"), "subscription refused", "'where/temp >> 8/#': expected a value"),
-        (subscribe("air/+?temp >> 8"), "subscription refused", "'air/+?temp >> 8': expected a value"),
+        (subscribe("air/28?temp >> 8"), "subscription refused", "'air/28?temp >> 8': expected a value"),
         (subscribe("air/28?temp above 8"), "subscription accepted", "treated as a plain topic"),
         (subscribe("where/a > 1 and a < 0/#"), "subscription refused", "never be true"),
         (subscribe("a/#/b"), "connection closed", "# must be the last level"),

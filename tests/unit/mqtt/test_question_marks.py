@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from cluster.config import MqttSettings
 from cluster.mqtt.packets import PublishPacket, SubackPacket, UnsubscribePacket
+from cluster.mqtt.reasons import Reason
 from cluster.users.document import Role
 from tests.support.mqtt.site import PERSISTENT, ROLES, Site
 
@@ -28,7 +29,7 @@ def test_the_literal_topic_matches(session, retain):
         "shop/find?a=b&": "shop/find?a=b&",
         "shop/find?q=/+": "shop/find?q=/tea",
         "shop/call?f(x)": "shop/call?f(x)",
-        "shop/what?now then": "shop/what?now then",
+        "shop/what?tea or coffee": "shop/what?tea or coffee",
         "?id=5": "?id=5",
     }
     site = Site()
@@ -70,9 +71,18 @@ def test_the_permission_applies_to_the_literal_topic(monkeypatch):
     assert topics(reader) == ["trucks/a?id=5"] * 2
 
 
-def test_a_mistyped_filter_is_explained_in_the_suback():
-    (suback,) = (one for one in Site().device("reader", "air/28?no2 >> 40").came if isinstance(one, SubackPacket))
-    assert "treated as a plain topic" in suback.properties.reason_string
+def suback_of(text):
+    (suback,) = (one for one in Site().device("reader", text).came if isinstance(one, SubackPacket))
+    return suback
+
+
+@pytest.mark.parametrize("suffix", ["no2 > 40 and", "no2 >> 40", "no2>>40", "room == ", "a=1=2 or", "* then"])
+def test_a_mistyped_filter_is_refused(suffix):
+    assert suback_of(f"air/28?{suffix}").reasons == (Reason.TOPIC_FILTER_INVALID,)
+
+
+def test_a_suffix_that_is_only_part_of_the_topic_is_explained_in_the_suback():
+    assert "treated as a plain topic" in suback_of("shop/find?a=b&").properties.reason_string
 
 
 def test_unsubscribing_from_a_topic_spares_the_same_topic_with_a_question_mark():

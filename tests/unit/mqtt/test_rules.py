@@ -92,7 +92,7 @@ def test_a_refusal_gives_its_reason():
     async def body(_, one, other):
         device = await Device().connect(one)
         for text, why in {
-            "air/+?* then": "a rule is missing",
+            "air/1?* then": "a rule is missing",
             "air/1?* then sometimes": "sometimes",
             ALARM + "air/1?* then every 1m": "one rule",
             ALARM + "air/+/no2/#": "would also see other topics",
