@@ -106,7 +106,7 @@ class InitialDelivery:
                     # the earlier subscriptions, for which it may be a newer one.
                     if session.outbox.queued and initial.number != next(iter(session.subscriptions.serving)):
                         break
-                    if _make_way(session, initial, older):
+                    if _move_older_values(session, initial, older):
                         self._write(session, frames)
                         send_ahead(session)
                         continue
@@ -167,7 +167,7 @@ class InitialDelivery:
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial, older: OlderValues) -> bool:
         """Queue the buffered retained messages; return whether the subscription now has all of them."""
         while not initial.is_exhausted and durable.reservations.has_space(initial.number):
-            _make_way(session, initial, older)
+            _move_older_values(session, initial, older)
             batch, skipped = self._take(session, initial, PAGE_MESSAGES)
             if not batch and not skipped:
                 break
@@ -256,7 +256,7 @@ def _end(session: Session, number: int) -> None:
         initials.clear()  # frees the hash table
 
 
-def _make_way(session: Session, initial: Initial, older: OlderValues) -> bool:
+def _move_older_values(session: Session, initial: Initial, older: OlderValues) -> bool:
     """Move the older values of the newly found retained messages ahead of them. Return whether there were any."""
     results = initial.new_keyed_results()
     if not results or not session.queue.queued:
