@@ -574,7 +574,10 @@ class BlockingStream[StreamT: Stream]:
             self._stream._hand(self._unreported.popleft())
 
     def close(self) -> None:
-        """Close the stream, and discard its queued notifications unless it was opened with `keep=True`."""
+        """Close the stream, and discard its queued notifications unless it was opened with `keep=True`.
+
+        In a durable session, leaving the `with` block without this call keeps them.
+        """
         self._end(self._stream.close)
 
     async def _take(self, limit: int, timeout_s: float | None) -> None:

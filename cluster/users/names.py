@@ -5,10 +5,11 @@ dictate a user name that contains a slash, so `/` and `%` in the name are percen
 """
 
 import re
+from collections.abc import Mapping
 from typing import Final
 
 from cluster.config.ngsi import SERVER_CLIENT_ID
-from cluster.config.sinks import SESSION_PREFIX
+from cluster.config.sinks import SESSION_PREFIX, Sink, sink_of
 from cluster.wire.groups import MARK, group_of
 from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX, SHARED_PREFIX
 
@@ -101,6 +102,12 @@ def service_of(client_id: str) -> str:
     if name.startswith((LINK_SOURCE_PREFIX, "link/from/")):
         return "link"
     return "cluster" if client_id.startswith(f"{INTERNAL_USER}/") else ""
+
+
+def configured_sink(client_id: str, sinks: Mapping[str, Sink]) -> Sink | None:
+    """Return the sink that has this client id, or None. Any user can choose an id that only resembles a sink's."""
+    sink = sinks.get(sink_of(client_id) or "")
+    return sink if sink is not None and client_id.startswith(f"{prefix_of(sink.user or INTERNAL_USER)}/") else None
 
 
 def is_http_client(client_id: str) -> bool:

@@ -5,12 +5,13 @@ Other subscriptions with `since` do not count, or any absent client could keep t
 
 from collections.abc import Mapping
 
-from cluster.config.sinks import Sink, sink_of
+from cluster.config.sinks import Sink
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.replay import Replay
 from cluster.messages import EXIT_POINT, NameClients, Offsets, Peer, Send
+from cluster.users.names import configured_sink
 
 
 class BacklogReports:
@@ -34,7 +35,7 @@ class BacklogReports:
         backlogs = tuple(
             replay.cursor.offsets
             for replay, session in replays.items()
-            if replay.is_behind and replay.failure is None and sink_of(session.client_id) in sinks
+            if replay.is_behind and replay.failure is None and configured_sink(session.client_id, sinks) is not None
         )
         if (view.epoch, backlogs) != self._sent:
             self._sent = view.epoch, backlogs

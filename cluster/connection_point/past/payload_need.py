@@ -9,13 +9,13 @@ from enum import Enum, auto
 
 import numpy as np
 
-from cluster.config.sinks import Sink, sink_of
+from cluster.config.sinks import Sink
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.state.replay import Replay
 from cluster.messages.events import PastRead
 from cluster.rules.kinds import passes_readings
 from cluster.rules.parsed import ParsedRule
-from cluster.users.names import is_http_client, service_of
+from cluster.users.names import configured_sink, is_http_client, service_of
 from cluster.wire import columns
 from cluster.wire.sequences import Watermarks
 
@@ -35,7 +35,7 @@ def payload_need(client_id: str, rule: ParsedRule | None, sinks: Mapping[str, Si
         return PayloadNeed.NONE
     if is_mqtt:
         return PayloadNeed.REQUIRED
-    sink = sinks.get(sink_of(client_id) or "")
+    sink = configured_sink(client_id, sinks)
     if sink is not None and sink.sends_payload:
         # A Kafka record has a single value, so the attributes would take the payload's place.
         return PayloadNeed.WANTED if sink.kafka is None else PayloadNeed.REQUIRED

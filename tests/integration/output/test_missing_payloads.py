@@ -113,6 +113,7 @@ def test_each_kind_of_reader_needs_what_it_hands_out():
     sinks = config_from({"sinks": {"k": {"filter": "*", "kafka": kafka}}}).sinks
     needs = {
         "kittiwake/_sink/k": PayloadNeed.REQUIRED,
+        "ana/_sink/k": PayloadNeed.NONE,  # it is not the configured sink
         "ana/http-0a1b2c3d": PayloadNeed.NONE,
         "kittiwake/ngsi/queue-1": PayloadNeed.NONE,
         "condition/warm": PayloadNeed.NONE,
