@@ -52,9 +52,18 @@ class Space(NamedTuple):
         """
         return 2 * size <= self.spare + (self.reserve // 2 if is_owed else 0)
 
-    def shortage(self, waiting: int) -> int:
-        """Return how much to delete for the margin and for `waiting` bytes of rows, or 0."""
-        wanted = max(self.margin, 2 * waiting)
+    def is_short(self, waiting: int) -> bool:
+        """Return whether there can be a `shortage`, which is cheaper to find out than its size."""
+        return self.spare < max(self.margin, 2 * waiting)
+
+    def shortage(self, waiting: int, stored: int) -> int:
+        """Return how much of the `stored` bytes to delete for the margin and for `waiting` bytes of rows, or 0."""
+        usable = stored + self.spare
+        if usable <= 0:
+            # Other files have filled the disk, so no deletion would admit new rows. Only delivery's need justifies one.
+            return max(0, self.reserve // 4 - self.free)
+        # Where other files leave the output little space, the whole margin would cost it all of its rows.
+        wanted = max(min(self.margin, usable // 6), 2 * waiting)
         # A quarter more, so that not every append is followed by a deletion.
         return wanted + wanted // 4 - self.spare if self.spare < wanted else 0
 

@@ -471,14 +471,17 @@ class OutputWriter:
         """Measure the disk, if it also holds the segments."""
         return self._space.measure() if self._space is not None and self._scrubber is not None else None
 
-    def _shortage_bytes(self) -> int:
+    def _measure_if_short(self) -> Space | None:
         space = self._measure()
-        return 0 if space is None or self._space is None else space.shortage(self._space.waiting_bytes)
+        return space if space is not None and space.is_short(self._waiting_bytes()) else None
+
+    def _waiting_bytes(self) -> int:
+        return 0 if self._space is None else self._space.waiting_bytes
 
     def _make_way(self) -> None:
         """Free the disk space for further rows before they need it: that of replaced files first."""
         tidying = self._writer.tidying
-        if tidying.pending_deletions and self._shortage_bytes():
+        if tidying.pending_deletions and self._measure_if_short():
             tidying.finish()
         if (paths := self._in_the_way()) and tidying.free(self._retention_time_s(), paths) and not self._has_made_way:
             self._has_made_way = True
@@ -488,13 +491,15 @@ class OutputWriter:
     def _in_the_way(self) -> set[str]:
         """Return the paths of this log's segments that must expire early for lack of space."""
         backlogs, disk, own = self._backlogs, self._storage.disk, self._writer.log.manifest
-        if not self._retention.has_retention or backlogs is None or not (shortage := self._shortage_bytes()):
+        if not self._retention.has_retention or backlogs is None or (space := self._measure_if_short()) is None:
             return set()
         logs = [own]
         for slot in slots_in(disk):
             if slot != own.slot and left_behind(disk, slot):  # nobody would delete from a log without a writer
                 with suppress(OutputError, FileNotFoundError):  # its own writer repairs or replaces its manifest
                     logs.append(read_newest(disk, slot))
+        stored_bytes = sum(one.bytes for log in logs for one in log.segments.values())
+        shortage = space.shortage(self._waiting_bytes(), stored_bytes)
         return {one.path for one in oldest_segments(logs, backlogs, shortage) if one.slot == own.slot}
 
     def _answer_cuts(self, cuts: list[CutOutput], *, is_partial: bool = False) -> None:

@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from cluster.output.space import Space, oldest_segments
 
 
@@ -30,3 +32,18 @@ def test_only_owed_rows_use_the_reserve_and_only_half_of_it():
     assert not space.fits(1, is_owed=False)
     assert (space.fits(100, is_owed=True), space.fits(101, is_owed=True)) == (True, False)
     assert space._replace(is_shared=False).fits(200, is_owed=False)
+
+
+@pytest.mark.parametrize(
+    ("free_mb", "stored_mb", "deleted_mb"),
+    [
+        (600, 200, 0),  # no deletion could admit new rows
+        (156, 200, 100),  # but delivery needs the space
+        (1200, 200, 0),  # the output has used only half of what it can
+        (1024, 480, 100),
+        (1024, 50_000, 640),
+    ],
+)
+def test_a_disk_that_other_files_have_filled_costs_no_rows_in_vain(free_mb, stored_mb, deleted_mb):
+    space = Space(total=500 << 30, free=free_mb << 20, unsealed=0, is_shared=True)
+    assert space.shortage(0, stored_mb << 20) == deleted_mb << 20
