@@ -10,6 +10,7 @@ from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator
 from copy import copy as shallow
 from enum import Enum
+from functools import partial
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any
 
@@ -101,6 +102,8 @@ def twin(thing: Any, known: dict[int, Any]) -> Any:
         return kind._make(parts) if hasattr(kind, "_make") else tuple(parts)
     if isinstance(thing, MethodType):
         return MethodType(thing.__func__, twin(thing.__self__, known))
+    if isinstance(thing, partial):
+        return partial(twin(thing.func, known), *twin(thing.args, known), **twin(thing.keywords, known))
     if isinstance(thing, BuiltinMethodType):
         return getattr(twin(thing.__self__, known), thing.__name__)
     if isinstance(thing, frozenset):
@@ -167,6 +170,8 @@ class Frozen:
             return bytes(thing)
         if isinstance(thing, MethodType):
             return thing.__func__.__qualname__
+        if isinstance(thing, partial):
+            return self.of((thing.func, thing.args, thing.keywords), met)
         if type(thing) in SHARED_EMPTY:
             return ()
         if id(thing) in met:
