@@ -31,7 +31,7 @@ from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Result, Run
 from cluster.rules.keys import Key, Per
 from cluster.rules.parser import parse_key
 from cluster.wire.columns import U64, UINT32, Column, pack, unpack
-from cluster.wire.draws import draw_of_key, draws_of, mixed, seed_of
+from cluster.wire.draws import draw_of_key, draws_of, mixed, seed_of, weight
 from cluster.wire.results import PUBLISHER_PREFIX
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
@@ -90,7 +90,7 @@ def _choose(
             (
                 result is None or accepts_result(member, result),
                 member.is_connected,
-                mixed(group_draw ^ member.name),
+                weight(group_draw, member.name),
                 member.name,
             )
             for _, _, member in matching
@@ -156,7 +156,7 @@ def _winners(
     # Each pair of a publication and a group is one contest. The best score among the best rank wins it.
     _, contest = np.unique(place * len(groups) + group, return_inverse=True)
     # `mixed` is a bijection, so members competing for one publication tie only if their names are equal.
-    score = mixed(draw ^ name)
+    score = weight(draw, name)
     wins: Column = score == _greatest(np.where(rank == _greatest(rank, contest), score, 0), contest)
     return wins
 

@@ -24,6 +24,11 @@ def seed_of(run: Run) -> int:
     return int.from_bytes(blake2b(f"{run.instance} {run.publisher}".encode(), digest_size=8).digest())
 
 
+def weight[Bits: (int, Column)](draw: Bits, name: Bits) -> Bits:
+    """Return a group member's weight for a draw. Among equally preferred members, the heaviest one wins."""
+    return mixed(draw ^ name)
+
+
 def mixed[Bits: (int, Column)](number: Bits) -> Bits:
     """Hash a 64-bit number with the SplitMix64 finaliser."""
     number = (number ^ number >> 30) * 0xBF58476D1CE4E5B9 & _MASK

@@ -141,8 +141,7 @@ class NotificationIntake:
         sole_digest = digest_of(names[0][0]) if len(names) == 1 else None  # computed once for all subscribers
         former_members = self._leavers.former
         for number, chunk, runs, chosen in shares(message, names):
-            if number in former_members:
-                former = former_members[number]
+            if number in former_members and (former := former_members[number]).is_matched_in(chunk):
                 self._hand_back(former, chunk, [index in duplicates for index in chosen], splits, summaries)
                 unstored += runs if former.is_durable else []
             session = sessions.get(number)

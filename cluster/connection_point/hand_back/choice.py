@@ -15,7 +15,7 @@ from cluster.conditions.asking import accepts_result
 from cluster.language import decode_normal, normal_matches
 from cluster.messages.hand_back import ListedMember, SharedMessage
 from cluster.rules.parser import parse_key
-from cluster.wire.draws import draw_of_key, mixed
+from cluster.wire.draws import draw_of_key, mixed, weight
 from cluster.wire.results import PUBLISHER_PREFIX
 from cluster.wire.split import is_split, narrowed, readings_in
 
@@ -59,6 +59,6 @@ class Candidates:
 
         def rank(one: ListedMember) -> tuple[bool, bool, int]:
             is_preferred = key is not None or (one.is_settled and one.has_space)
-            return one.member.is_connected, is_preferred, mixed(draw ^ one.member.name)
+            return one.member.is_connected, is_preferred, weight(draw, one.member.name)
 
         return max(matching, key=rank, default=None)

@@ -17,7 +17,6 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from itertools import count
 
 from cluster.config import Config
 from cluster.connection_point.channel import PeerChannel
@@ -42,6 +41,9 @@ PARCEL_MESSAGES, PARCEL_BYTES = 500, 256 << 10
 COMPARISONS = 10_000
 """How many pairs of a message and a member are compared in one step, which bounds its time."""
 
+REST_MS_MAX = 2000
+"""A group rests for a quarter of the time since its last progress, up to this, because a census visits all sessions."""
+
 type _Placed = tuple[int, SharedMessage]
 """A message, or a part of it, with the message's index in its parcel."""
 
@@ -61,6 +63,7 @@ class _Group:
     """When a member last had space for a message. After `flow.stall_ms` without any, the messages are overdue."""
     parcels: deque[tuple[int, ParcelNote]] = field(default_factory=deque)  # with their numbers
     state: _State = _State.RESTING
+    rests_until_ms: int = 0
     covered: int = 0
     """The number of the last parcel that is older than the group's census."""
     candidates: Candidates = field(default_factory=lambda: Candidates([]))
@@ -105,7 +108,7 @@ class Holder:
         self.groups: dict[int, _Group] = {}
         self._bytes = 0  # the payloads of all parcels
         self._last_parcel = 0
-        self._requests = count(1)
+        self._last_request = 0
         self._census: _Census | None = None
         self._offers: dict[int, _Offer] = {}  # by request
         channel.on_restart.append(self._peer_lost)
@@ -132,6 +135,10 @@ class Holder:
         self.groups[id_].parcels.append((number, parcel))
         self._bytes += _size(parcel.messages)
 
+    def _new_request(self) -> int:
+        self._last_request += 1
+        return self._last_request
+
     def _report_deleted(self, leaver: Leaver, messages: int) -> None:
         if leaver.cause is not None:
             self._deletions.report(leaver.client_id, messages, leaver.cause)
@@ -139,14 +146,15 @@ class Holder:
     # The census -------------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Begin a census for the resting groups. Each one visits all sessions, so there is at most one per tick."""
-        view = self._membership.view
-        resting = [one for one in self.groups.values() if one.state is _State.RESTING]
+        """Begin a census for the groups that have rested long enough."""
+        view, now_ms = self._membership.view, self._clock.now_ms
+        resting = [one for one in self.groups.values() if one.state is _State.RESTING and now_ms >= one.rests_until_ms]
         if not resting or self._census is not None or view is None or self._membership.recovering:
             return
         for group in resting:
             group.state, group.covered = _State.ASKING, self._last_parcel
-        self._census = _Census(next(self._requests), set(view.connection_points))
+            group.rests_until_ms = now_ms + min((now_ms - group.progress_ms) // 4, REST_MS_MAX)
+        self._census = _Census(self._new_request(), set(view.connection_points))
         for slot in view.connection_points:
             self._channel.send(slot, AskMembers(self._census.request, {one.id for one in resting}))
 
@@ -214,7 +222,7 @@ class Holder:
             if not (member.is_settled and (member.has_space or is_overdue)):
                 group.untaken += share
                 continue
-            request, slot = next(self._requests), slot_of(member.subscription >> SUBSCRIPTION_BITS)
+            request, slot = self._new_request(), slot_of(member.subscription >> SUBSCRIPTION_BITS)
             self._offers[request] = _Offer(group, slot, share, is_overdue)
             group.state, group.unanswered = _State.OFFERING, group.unanswered + 1
             messages = [message for _, message in share]

@@ -64,6 +64,9 @@ class FormerMember:
         """Whether another connection point may get the same notifications, because the session was moving."""
         return any(one.copy_of is not None for one in self.leavers.values())
 
+    def is_matched_in(self, chunk: Chunk) -> bool:
+        return not self.leavers.keys().isdisjoint(memoryview(chunk.numbers).cast("I"))
+
     def as_session(self) -> Session:
         """Return a session with only these subscriptions, for the steps that decide what a member receives."""
         session = Session(None, self.client_id, ClientKey(0), 0, Peer(ACCESS_POINT, 0), NO_OUTBOX, self.permission)

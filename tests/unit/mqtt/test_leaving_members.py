@@ -7,6 +7,7 @@ import pytest
 
 from cluster.config import Flow, MqttSettings
 from cluster.config.listeners import MqttPayload
+from cluster.connection_point.hand_back.takers import Takers
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, OperatorRequest, Peer
 from cluster.mqtt.packets import (
     DisconnectPacket,
@@ -198,7 +199,7 @@ def test_a_message_with_several_readings_passes_whole_unless_the_members_divide_
 
 
 def test_a_backlog_does_not_overflow_the_queue_of_the_member_that_takes_it():
-    site, count = Site(flow=Flow(queue_messages=20)), 600
+    site, count = Site(flow=Flow(queue_messages=20)), 1500  # more than a clean session has in flight
     away = Member(site, "away", 1, works=False, expiry_s=3600)
     away.drop()
     publish(site, numbers=range(count))
@@ -209,6 +210,19 @@ def test_a_backlog_does_not_overflow_the_queue_of_the_member_that_takes_it():
     other.say(*(PubackPacket(one.packet_id) for one in other.received))
     site.run_until(lambda: len(other.received) == count)
     assert other.numbers == list(range(count))
+
+
+def test_the_members_are_listed_less_often_while_none_has_space(monkeypatch):
+    site, lists, list_members = Site(flow=Flow(queue_messages=20)), [], Takers.list_members
+    monkeypatch.setattr(Takers, "list_members", lambda *given: lists.append(list_members(*given)))
+    leaver = Member(site, "leaver", 1, works=False, expiry_s=3600)
+    publish(site)
+    Member(site, "stuck", 0, works=False, expiry_s=3600)
+    delete(site, leaver)
+    site.wait(10)
+    lists.clear()
+    site.wait(10)
+    assert 0 < len(lists) <= 2 * 6  # two connection points, every 2 s
 
 
 def run(site, steps):
