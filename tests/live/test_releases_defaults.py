@@ -28,9 +28,9 @@ ROLES = {
 }
 USERS = {"boss": "operator", "acme": "customer", "globex": "customer", "portal": "subscriber"}
 READINGS = [
-    {"customer": "acme", "station": "flat-7", "lat": 40.4, "lon": -3.7, "no2": 45, "door_code": 4711, "n": 0},
+    {"customer": "acme", "station": "flat-7", "lat": 40.4, "lon": -3.7, "door_code": 4711, "n": 0},
     {"customer": "globex", "n": 1},
-    {"public": True, "n": 2},
+    {"public": True, "station": "roof", "lat": 40.5, "lon": -3.7, "no2": 45, "n": 2},
 ]
 BATCH = json.dumps([{"customer": "globex", "m": 1}, {"customer": "acme", "m": 2}]).encode()
 GROUP = "$share/workers/site/#"
@@ -63,16 +63,16 @@ class Site:
         login = {"username": user, "password": SECRET.encode(), "clean_start": False}
         return await Device(4).connect(self.port + 1, client_id, **login)
 
-    def public_values(self, quantity):
-        url = f"http://127.0.0.1:{self.port + 2}/history?station=flat-7&quantity={quantity}&days=1"
+    def public_values(self, station, quantity):
+        url = f"http://127.0.0.1:{self.port + 2}/history?station={station}&quantity={quantity}&days=1"
         try:
             with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url) as reply:
-                return reply.read().decode()
+                return json.load(reply)["values"]
         except urllib.error.HTTPError as refusal:
             refusal.close()
         except OSError:  # the web server is still starting
             pass
-        return ""
+        return []
 
 
 async def fill(site):
@@ -132,13 +132,13 @@ def test_nobody_sees_more_and_nothing_is_deleted(tmp_path, monkeypatch):
             site.up.start()
         asyncio.run(fill(site))
         before = asyncio.run(visible(site))
-        wait_for(lambda: "4711" in site.public_values("door_code"), "the baseline shows every number to the public")
+        wait_for(lambda: site.public_values("flat-7", "door_code") == [4711], "the baseline shows every number")
         assert site.up.stop(signal.SIGTERM) == 0
 
         site.up.start()
         after = asyncio.run(visible(site))
-        wait_for(lambda: "45" in site.public_values("no2"), "the map has lost its history")
-        assert "4711" not in site.public_values("door_code")
+        wait_for(lambda: site.public_values("roof", "no2") == [45], "the map has lost its history")
+        assert not site.public_values("flat-7", "door_code")
         of_office, of_members = asyncio.run(queued(site))
     finally:
         site.up.kill_everything()
