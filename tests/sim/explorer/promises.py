@@ -119,7 +119,7 @@ PROMISES = {
         Proof("will-never-published", "tls-mortal-clean", "no will"),
         Proof("clean-will-never-stored", "mortal-clean", "no will", fault=Fault("cp2", HELD)),
         Proof("donor-deletes-will-early", "mortal-clean", "no will", "balance", fault=Fault("power", PASSED)),
-        Proof("taken-before-will-stored", "mortal-clean", "no will", "balance", fault=Fault("cp1", TAKEN)),
+        Proof("taken-before-will-stored", "mortal-clean", "no will", hold="cp0", fault=Fault("cp0", "stuck")),
         Proof("persistent-will-stays-behind", "tls-mortal-persistent", "no will"),
         Proof(
             "will-changes-identity",
