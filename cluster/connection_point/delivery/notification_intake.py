@@ -39,7 +39,7 @@ from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.state.whole_messages import without_forbidden
+from cluster.connection_point.state.whole_messages import MARK, without_forbidden
 from cluster.helpers import fast_paths
 from cluster.messages import Deliver
 from cluster.messages.ids import SESSION_MASK
@@ -293,7 +293,7 @@ class NotificationIntake:
             chunk = chunk.only(subscriptions.live)
         if session.guard is not None and len(chunk):
             chunk = session.guard.admitted(chunk)
-        return without_forbidden(self._table, session, chunk)
+        return without_forbidden(self._table, session, chunk) if MARK in chunk.payload else chunk
 
     def _filter(self, session: Session, chunk: Chunk, is_addressed: bool) -> Chunk:
         """Return the notifications that the session still wants."""
