@@ -110,6 +110,8 @@ class _Unanswered(msgspec.Struct, gc=False):
     """The reply to a message that is refused without being published."""
     has_deleted: bool = False
     """Whether the message has deleted a retained message. The reply is then a success, even if it is not delivered."""
+    warning: str = ""
+    """The reason string of a successful reply."""
 
 
 class _Retransmission(msgspec.Struct, gc=False):
@@ -156,8 +158,8 @@ class MqttPublishing:
         self.receipts: Receipts | None = None  # only a persistent session has them
         self._repeating: _Retransmission | None = None
         """The retransmitted QoS 2 message that is being published again. Later packets wait until it is done."""
-        self._awaiting_credit: tuple[PublishPacket, bytes] | None = None
-        """The packet that waits for credit, with its encoded publication."""
+        self._awaiting_credit: tuple[PublishPacket, bytes, str] | None = None
+        """The packet that waits for credit, with its encoded publication and the warning for its reply."""
         self._will: tuple[PublishPacket, bytes] | None = None  # with its encoded publication
 
     @property
@@ -198,13 +200,16 @@ class MqttPublishing:
         if packet.topic[0] == "$" and is_reserved(packet.topic):
             self._refuse(packet, _RESERVED, _REFUSED)
             return True
+        count, warning = 1, ""
         # The packet has waited for credit. Reuse the publication instead of decoding the payload again.
         if self._awaiting_credit is not None and self._awaiting_credit[0] is packet:
-            data, self._awaiting_credit = self._awaiting_credit[1], None
-        count = 1
-        if not data or is_split(data):
-            data = data or publication_of(packet, self._settings, self._payloads)
-            count = reading_count(data) if is_split(data) else 1
+            (_, data, warning), self._awaiting_credit = self._awaiting_credit, None
+        if not data:
+            losses = self._payloads.losses
+            losses.whole = ""
+            data, warning = publication_of(packet, self._settings, self._payloads), losses.whole
+        if is_split(data):
+            count = reading_count(data)
         # A message from an earlier connection keeps its sequence number, so that the cluster can deduplicate it.
         if qos == 2 and (receipts := self.receipts) is not None and (earlier := receipts.find(packet)) is not None:
             if count > earlier.readings:  # the further readings would take the next message's sequence numbers
@@ -216,7 +221,7 @@ class MqttPublishing:
         # credit without knowing the size of its next publication.
         sequence, in_flight_bytes = self._next_sequence, self._in_flight_bytes
         if sequence > self._window_upto or (in_flight_bytes and in_flight_bytes >= self._window_bytes):
-            self._awaiting_credit = packet, data
+            self._awaiting_credit = packet, data, warning
             return False
         if qos == 2 and self.receipts is not None:
             self.receipts.add(packet, sequence, count)
@@ -239,6 +244,7 @@ class MqttPublishing:
             self._topics += [""] * (count - 1)
         if qos:
             self._queue_reply(packet, sequence, unpublish)
+            self._unanswered[-1].warning = warning
         self._next_sequence = sequence + 1
         self._sizes.append(size)
         self._topics.append(packet.topic)
@@ -376,7 +382,7 @@ class MqttPublishing:
         if len(self._unanswered) != 1 or sequence + 1 != self._next_sequence or self._errors or self._empty_retained:
             return b""
         message = self._unanswered[0]
-        if message.sequence != sequence or message.qos != 1 or message.unpublish or message.refusal:
+        if message.sequence != sequence or message.qos != 1 or message.unpublish or message.refusal or message.warning:
             return b""
         self._acknowledged, self._in_flight_bytes = sequence, 0
         del self._unanswered[:], self._sizes[:], self._topics[:]
@@ -440,8 +446,9 @@ class MqttPublishing:
             reason, text = message.refusal or self._errors.pop(message.sequence, _ACCEPTED)
             if message.has_deleted:
                 reason, text = _ACCEPTED
+            text = text if reason else message.warning
             if message.qos == 1:
-                if reason:
+                if reason or text:
                     self._link.write(PubackPacket(message.packet_id, reason, self._link.explained(text)))
                 else:
                     self._link.to_client.append(encode_plain_puback(message.packet_id))

@@ -5,6 +5,7 @@ a sequence of readings.
 """
 
 import math
+from collections import defaultdict
 from typing import Any, Final, NamedTuple
 
 from cluster.language import cut_lists
@@ -17,14 +18,18 @@ BROKEN: Final = math.nan
 
 CUT: Final = cut_lists.CUT
 
-READINGS_MAX: Final = 1000
-"""Maximum number of readings that one message is split into."""
+READINGS_MAX: Final = 5000
+"""Maximum number of readings that one message is split into.
+
+They arrive at once, so they must fit into a default frame and subscriber's queue, of 8,192 each, beside other traffic.
+"""
 READINGS_BYTES: Final = 4 << 20
 """Maximum size of the attributes of one message's readings. Each repeats the topic and the envelope."""
 DECODED_BYTES: Final = 256 * 1024
 """Maximum size of a payload that is decoded, except for valid JSON and Sparkplug B."""
 VALUES_MAX: Final = 10_000
 """Maximum number of values in a batch. Each takes a few microseconds, during which other clients wait."""
+_LABEL_BYTES: Final = 32  # what repeating a label costs beside its characters
 
 
 class UndecodableError(ValueError):
@@ -89,12 +94,42 @@ class DecodedReadings(NamedTuple):
     """The values that the decoder skipped, as pairs of a name and a reason. They are reported as "NAME is REASON"."""
     broken: int = 0
     """How many of `skipped` are whole lines, each of which may be the reading of another source."""
+    events: frozenset[str] = frozenset()
+    """The names of the values that the payload dates individually, and which are therefore no labels."""
+
+    def labelled(self) -> list[dict[str, Any]]:
+        """Return the attributes of each reading, with the labels of its source. Raises TooLargeError.
+
+        A label is a name for which a source states only one text in the whole payload, such as a customer or a room.
+        A number is not repeated, because that would invent a measurement.
+        """
+        found = [one.attributes() for one in self.readings]
+        by_source: defaultdict[frozenset[tuple[str, Any]], list[int]] = defaultdict(list)
+        for at, one in enumerate(self.readings):
+            by_source[frozenset(one.source)].append(at)
+        size_bytes = 0
+        for indexes in (one for one in by_source.values() if len(one) > 1):
+            labels = self._labels_of([self.readings[at] for at in indexes])
+            size_bytes += len(indexes) * sum(_LABEL_BYTES + len(name) + len(text) for name, text in labels.items())
+            check_readings(0, size_bytes)
+            for at in indexes if labels else ():
+                found[at] |= {name: text for name, text in labels.items() if name not in found[at]}
+        return found
+
+    def _labels_of(self, readings: list[Measured]) -> dict[str, str]:
+        texts: dict[str, str] = {}
+        varying = set(self.events)
+        for one in readings:
+            for name, value in one.values:
+                if type(value) is not str or not one.is_live or texts.setdefault(name, value) != value:
+                    varying.add(name)
+        return {name: text for name, text in texts.items() if name not in varying and not name.endswith(".unit")}
 
     def separate(self) -> list[dict[str, Any]]:
-        """Return the attributes of each reading. A time that is relative to the present becomes `time_offset`."""
+        """Like `labelled`, but a time that is relative to the present becomes `time_offset`. Raises TooLargeError."""
         return [
-            one.attributes() | {"time_offset": one.offset_s} if one.offset_s else one.attributes()
-            for one in self.readings
+            values | {"time_offset": one.offset_s} if one.offset_s else values
+            for one, values in zip(self.readings, self.labelled(), strict=True)
         ]
 
     def newest(self) -> dict[str, Any]:

@@ -23,7 +23,7 @@ from cluster.payloads.positions import ABSENT, COORDINATES, unread_position
 from cluster.payloads.rules import TopicMeaning
 from cluster.payloads.senml import is_pack, resolve_pack
 from cluster.payloads.sparkplug import is_sparkplug_topic
-from cluster.payloads.splitting import differing_names
+from cluster.payloads.splitting import beside_root, differing_beside, differing_names
 from cluster.payloads.unread import NO_ROOT, UNKNOWN_ALIASES
 
 UNDECODED: Final = "malformed lines or records, or Sparkplug aliases that no birth message has declared"
@@ -60,7 +60,10 @@ def add_document(collector: Collector, document: Any, meaning: TopicMeaning, top
     if meaning.root and not collector.found and not collector.lists:
         problem = NO_ROOT
     add_envelope(collector, document, content, meaning)
-    return document, problem, [] if kind is dict else differing_names(content, meaning.root, meaning.value)
+    differing = [] if kind is dict else differing_names(content, meaning.root, meaning.value)
+    if meaning.root and (others := beside_root(document, meaning.root)):
+        differing += differing_beside(content, others, collector.found)
+    return document, problem, differing
 
 
 def add_mixed(collector: Collector, differing: list[str], meaning: TopicMeaning, devices: DeviceTable | None) -> None:

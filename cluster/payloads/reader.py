@@ -24,6 +24,7 @@ from msgspec import Meta
 
 from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_SET
+from cluster.language.mixed import UNLISTED
 from cluster.payloads.decoded import (
     CUT,
     DECODED_BYTES,
@@ -532,6 +533,7 @@ class PayloadReader:
         size_bytes = unread = 0
         # A group is a list of readings, and the envelope that surrounds them in the payload.
         for envelope, readings, skipped, copies, left_out, broken in groups:
+            accounted = len(collectors) + unread
             unread += broken
             if skipped and is_sparkplug_topic(message.topic):
                 problem = UNKNOWN_ALIASES
@@ -552,7 +554,7 @@ class PayloadReader:
                     collector.add(meaning.value, reading)
                 if not (collector.found or (collector.lists and meaning.lists)):
                     unassigned.take_skips(collector)
-                    unread += bool(collector.skipped)
+                    unread += bool(collector.skipped) or reading not in (None, {}, [])
                     if not collector.skipped and len(readings) > 1:
                         unassigned.skip("", "empty readings")
                     continue
@@ -570,6 +572,8 @@ class PayloadReader:
                     size_bytes += encoded_bytes(collector.found)
                     check_readings(0, size_bytes)
                 collectors.append(collector)
+            if envelope and len(groups) > 1 and len(collectors) + unread == accounted:
+                unread += 1  # an envelope without a reading, such as another device's error report
         check_readings(0, size_bytes + len(collectors) * len(message.topic))
         if collectors:
             # Skipped values that belong to no reading are reported once, with the first.
@@ -585,6 +589,8 @@ class PayloadReader:
         unassigned.found = inherited.found
         if not meaning.is_plain:
             self._add_configured(unassigned, message, envelope)
+        if unread > 1 and unassigned.found:  # these values are those of the last envelope only
+            add_mixed(unassigned, [UNLISTED, *unassigned.found], meaning, self.devices)
         return _Collected([unassigned], problem)
 
     def _decoded(self, message: _Message, *, splits: bool = False) -> _Decoded:
@@ -594,6 +600,8 @@ class PayloadReader:
         try:
             document, text = self._decode(message, splits=splits)
         except UndecodableError as error:
+            if isinstance(error, TooLargeError):
+                self.losses.whole = f"the payload {error}, so it is delivered whole, and filters see no values"
             return _Decoded(problem=str(error))
         batch_key = message.meaning.batch_key if splits else ""
         if batch_key and type(document) is dict and len(document) == 1 and type(document.get(batch_key)) is list:

@@ -40,6 +40,7 @@ def resolve_pack(pack: Any) -> DecodedReadings:
     readings: dict[tuple[str, float, int], Measured] = {}  # by (base name, time, how often the name has occurred)
     repeats: dict[tuple[str, float, str], int] = {}  # the occurrences of each (base name, time, name)
     copies: set[tuple[str, str]] = set()
+    events: set[str] = set()
     skipped = 0
     for raw_record in pack:
         if type(raw_record) is not dict:
@@ -51,12 +52,14 @@ def resolve_pack(pack: Any) -> DecodedReadings:
         if values := _values(record, base, base_name, copies):
             time_s = time_s if time_s == time_s else 0  # an invalid time is NaN
             name, _ = values[0]
+            if record.get("t"):
+                events.update(one for one, _ in values)
             identity = base_name, time_s, name
             repeats[identity] = repeats.get(identity, 0) + 1
             if (key := (base_name, time_s, repeats[identity])) not in readings:
                 readings[key] = _reading(base_name, time_s)
             readings[key].values.extend(values)
-    return DecodedReadings(list(readings.values()), skipped, frozenset(copies))
+    return DecodedReadings(list(readings.values()), skipped, frozenset(copies), events=frozenset(events))
 
 
 def _reading(base_name: str, time_s: float) -> Measured:

@@ -1,22 +1,33 @@
 """Decides which readings a decoded payload contains, for every way into the broker.
 
 A batch (SenML, line protocol, Ultralight, Sparkplug B) has its readings. A list with objects has one reading for each
-element, and several JSON objects in a row count as a list. With a `root`, the list is the one at that path, and the
-rest of the payload is the *envelope* that its readings share.
+element, and several JSON objects in a row count as a list. An element that is itself such a list stands for its own
+readings. With a `root`, the list is the one at that path, and the rest of the payload is the *envelope* that its
+readings share.
 
 Any other payload is one reading. So is a list of scalars, such as a pair of coordinates, unless a `root` names it. So
 is a list in which each element only names one value, as in `[{"name": "t", "value": 1}, {"name": "h", "value": 2}]`.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import reduce
-from itertools import batched
+from itertools import batched, groupby
 from typing import Any, Final, NamedTuple
 
 from cluster.language.cut_lists import is_in_list
 from cluster.language.mixed import MIXED, MIXED_CHARACTERS, UNLISTED, mixed_names, mixed_text
-from cluster.payloads.decoded import BROKEN, CUT, VALUES_MAX, DecodedReadings, Value, check_readings
+from cluster.payloads.decoded import (
+    BROKEN,
+    CUT,
+    VALUES_MAX,
+    DecodedReadings,
+    TooLargeError,
+    Value,
+    check_count,
+    check_readings,
+)
 from cluster.payloads.flattening import NAME_KEYS, NESTING, key_name, named_values
 from cluster.payloads.mapping import child
 from cluster.payloads.senml import is_pack, resolve_pack
@@ -39,7 +50,7 @@ class SplitReadings(NamedTuple):
     left_out: tuple[tuple[str, str], ...] = ()
     """The values that the decoder skipped, as pairs of a name and a reason."""
     broken: int = 0
-    """How many of `skipped` are whole lines."""
+    """The number of lines and elements that were not read, and may belong to anybody."""
 
 
 def is_batch(document: Any, root: tuple[str, ...]) -> bool:
@@ -59,30 +70,67 @@ def _is_list_of_envelopes(document: Any, root: tuple[str, ...]) -> bool:
 
 def _has_readings(elements: list[Any], root: tuple[str, ...]) -> bool:
     if dict not in map(type, elements):
-        return bool(root and elements)
+        return bool(root and elements) or (set(map(type, elements)) == {list} and _has_inner_objects(elements))
     are_named_values = all(type(one) is dict and one.keys() <= _NAMED_VALUE_KEYS for one in elements)
     return not are_named_values or len(dict(named_values(elements))) < len(elements)
+
+
+def _has_inner_objects(elements: list[Any]) -> bool:
+    return any(type(one) is list and dict in map(type, one) for one in elements[:VALUES_MAX])
+
+
+def beside_root(document: Any, root: tuple[str, ...]) -> list[Any]:
+    """Return what a `root` with an index would find in the other objects and lists of that list. None is nothing."""
+    found: list[Any] = []
+    for depth, key in enumerate(root, 1):
+        chosen = child(document, key)
+        if type(document) is list and key.isdecimal():
+            others = (one for one in document[:VALUES_MAX] if one is not chosen and type(one) in (dict, list) and one)
+            found += (reduce(child, root[depth:], one) for one in others)
+            found += [None] * (len(document) > VALUES_MAX)
+        document = chosen
+    return found
 
 
 def parts_of(document: Any, root: tuple[str, ...]) -> list[SplitReadings]:
     """Return a document's readings in order, grouped by envelope. Raises TooLargeError."""
     documents = document if _is_list_of_envelopes(document, root) else [document]
     check_readings(len(documents))
-    found, count = [], 0
+    found, count, records = [], 0, 0
     for one in documents:
         content = reduce(child, root, one)
-        if type(content) is list and is_pack(content):
-            content = resolve_pack(content)
-        is_list = type(content) is list and _has_readings(content, root)
-        count += len(content.readings) if type(content) is DecodedReadings else len(content) if is_list else 1
-        check_readings(count)
-        if type(content) is DecodedReadings:
-            found.append(SplitReadings(_without(one, root), content.separate(), *content[1:]))
-        elif is_list:
-            found.append(SplitReadings(_without(one, root), list(map(_with_named_value, content))))
-        else:
-            found.append(SplitReadings(one if root else None, [content], broken=one is BROKEN and bool(root)))
+        if not _is_sequence(content, root):
+            check_readings(count := count + 1)
+            found.append(SplitReadings(one if root else None, [content]))
+            continue
+        envelope = _without(one, root)
+        for run in _runs_of(content):
+            if type(run) is list and is_pack(run):
+                check_count(records := records + len(run))
+                run = resolve_pack(run)
+            check_readings(count := count + len(run.readings if type(run) is DecodedReadings else run))
+            if type(run) is DecodedReadings:
+                found.append(SplitReadings(envelope, run.separate(), run.skipped, run.copies, run.left_out, run.broken))
+            else:
+                found.append(SplitReadings(envelope, list(map(_with_named_value, run))))
+    if unread := len(beside_root(document, root)):
+        found[0] = found[0]._replace(broken=found[0].broken + unread)
     return found
+
+
+def _is_sequence(content: Any, root: tuple[str, ...]) -> bool:
+    return type(content) is DecodedReadings or (type(content) is list and _has_readings(content, root))
+
+
+def _runs_of(content: Any) -> Iterator[Any]:
+    """Yield the lists of readings inside a list, and the elements between them as lists too. Raises TooLargeError."""
+    if type(content) is not list or list not in map(type, content) or is_pack(content):
+        yield content
+        return
+    check_readings(len(content))
+    for is_inner, group in groupby(content, lambda one: type(one) is list and _has_readings(one, ())):
+        elements = list(group)
+        yield from elements if is_inner else [elements]
 
 
 def _with_named_value(element: Any) -> Any:
@@ -101,9 +149,12 @@ def differing_names(content: Any, root: tuple[str, ...], value_name: str) -> lis
     """
     if type(content) is DecodedReadings and len(content.readings) + content.broken > 1:
         elements, is_examined = [one.attributes() for one in content.readings], not content.broken
+        with suppress(TooLargeError):  # without their labels, the readings only differ in more names
+            elements = content.labelled()
     elif type(content) is list and _has_readings(content, root):
         # Of a longer list, the decoder has built only the first and the last elements.
         is_examined = len(content) <= VALUES_MAX and not any(one is BROKEN for one in content)
+        is_examined = is_examined and not _has_inner_objects(content)
         elements = content if len(content) <= VALUES_MAX else content[-1:]
     else:
         return []
@@ -115,6 +166,13 @@ def differing_names(content: Any, root: tuple[str, ...], value_name: str) -> lis
     if is_examined:
         return list(_differing(readings, "", 0))
     return [UNLISTED, *_differing([{}, *readings], "", 0)]  # a reading that was not examined may differ in every name
+
+
+def differing_beside(content: Any, others: list[Any], names: Iterable[str]) -> list[str]:
+    """Return the entries of MIXED for the `others` that are `beside_root`. `names` are the content's attributes."""
+    if type(content) is dict and all(type(one) is dict for one in others):
+        names = _differing([content, *others], "", 0)
+    return [UNLISTED, *names]
 
 
 def _differing(objects: list[dict[Any, Any]], prefix: str, depth: int) -> Iterator[str]:

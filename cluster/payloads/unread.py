@@ -54,6 +54,8 @@ class DecodingLosses:
         """The latest (client id, problem, count) of payloads that were read in part, by topic and kind of loss."""
         self.latest = ""
         """The problem of the latest such payload."""
+        self.whole = ""
+        """The publisher's warning about the latest payload that was too large to be split or decoded."""
         self.notices: list[str] = []
         """The lines that wait for the log."""
         self._logged: defaultdict[str, set[int]] = defaultdict(set)
@@ -89,6 +91,7 @@ class DecodingLosses:
             f"{reason}, so it is delivered whole: filters, rules and tables see only its newest reading, "
             "and a role must permit all of them; send it in several messages"
         )
+        self.whole = f"the payload {problem}"
         self._record_incomplete("whole", topic, client_id, problem)
 
     def _record_incomplete(self, kind: str, topic: str, client_id: str, problem: str) -> None:

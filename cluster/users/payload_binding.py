@@ -255,6 +255,9 @@ def _nodes_on_paths(node: Any, roots: Collection[Root]) -> Iterator[Any]:
     A list on such a path is treated as a batch. The members of all its elements are searched as one object.
     """
     yield node
+    if type(node) is list and list in map(type, node):  # its inner lists are batches too
+        inner = [element for one in node if type(one) is list for element in _objects_in(one)]
+        yield from _nodes_on_paths(inner, ())
     if type(node) is list and (members := tuple(_all_members(node))):
         yield from _nodes_on_paths(members, roots)
     for first, *rest in filter(None, roots):

@@ -230,7 +230,7 @@ class Original(Frame, frozen=True, array_like=True, tag=27, gc=False):
     """The message whose readings are the publications of the next Publish frame. It has no reply.
 
     If the cluster's payload rules split it into exactly those readings, the cluster treats them as a split MQTT
-    message. Otherwise they are ordinary publications. Up to 1,000 of them need credit only for the first, but
+    message. Otherwise they are ordinary publications. Up to 5,000 of them need credit only for the first, but
     ordinary publications beyond a rate limit are then rejected. A client that `forwards` may have other payload
     rules: its readings count as they are if its role has `carry` or no restriction, and else their number must agree.
     """

@@ -10,7 +10,7 @@ import pytest
 from cluster.config import MqttSettings
 from cluster.config.listeners import MqttPayload
 from cluster.messages import OperatorRequest
-from cluster.mqtt.packets import PubackPacket, PublishPacket, Will
+from cluster.mqtt.packets import PubackPacket, PublishPacket, PubrecPacket, Will
 from cluster.mqtt.reasons import Reason
 from cluster.payloads.decoded import READINGS_MAX
 from cluster.users import document
@@ -48,6 +48,9 @@ def named(one):
 FORMATS = {
     "list": as_json([GLOBEX, ACME]),
     "mixed list": as_json([GLOBEX, 5, ACME]),
+    "lists in a list": as_json([[GLOBEX], [ACME]]),
+    "a list in a list": as_json([[GLOBEX], ACME]),
+    "SenML packs in a list": as_json([records(GLOBEX), records(ACME)]),
     "named values": as_json([named(GLOBEX), named(ACME)]),
     "JSON lines": as_json(GLOBEX) + b"\n" + as_json(ACME),
     "objects and a comma": as_json(GLOBEX) + b",\n" + as_json(ACME),
@@ -164,7 +167,7 @@ def test_a_customers_shared_rule_sees_no_other_reading(splits):
     "whole",
     [
         lambda first: as_json([first] + [ACME] * READINGS_MAX),
-        lambda first: b"\n".join(map(line, [first] + [ACME] * READINGS_MAX)),
+        lambda first: b"\n".join(map(as_json, [first] + [ACME] * READINGS_MAX)),
         lambda first: as_json([one | {"note": "x" * 3000} for one in [first] + [ACME] * 700]),
     ],
     ids=["long list", "many lines", "large readings"],
@@ -227,3 +230,81 @@ def test_a_customer_cannot_publish_a_reading_for_another(splits):
         assert publish(hub, payload) == [Reason.NOT_AUTHORIZED]
     assert publish(hub, own) == [Reason.SUCCESS]
     assert received(watcher) == [own]
+
+
+COPIED = {"root": "data", "attributes": {"customer": "customer"}}
+
+
+@pytest.mark.parametrize("splits", [True, False])
+@pytest.mark.parametrize(
+    ("document", "rule", "own"),
+    [
+        ([GLOBEX, {"data": ACME}], {"root": "data"}, ["T1"]),
+        (["globex", {"data": ACME}], {"root": "data"}, ["T1"]),
+        ([GLOBEX | {"data": None}, {"data": ACME}], COPIED, ["T1"]),
+        ([GLOBEX | {"data": {}}, {"data": ACME}], COPIED, ["T1"]),
+        ([GLOBEX | {"data": [{}]}, {"data": ACME}], COPIED, ["T1"]),
+        ([GLOBEX, ACME], COPIED, []),
+        ([["globex"], ACME], {"lists": False}, ["T1"]),
+        ([{"rows": [GLOBEX]}, ACME], {"lists": False}, ["T1"]),
+        ({"data": [ACME, GLOBEX]}, {"root": "data.0"}, []),
+        ([{"data": ACME}, GLOBEX], {"root": "0.data"}, []),
+        ([{"data": [ACME, ACME]}, {"data": [GLOBEX]}], {"root": "0.data"}, ["T1", "T1"]),
+    ],
+)
+def test_what_a_payload_rule_leaves_unread_may_be_another_customers(document, rule, own, splits):
+    site = site_with(MqttPayload("hub/#", split=splits, **rule))
+    live = subscribers(site)
+    assert publish(site.device("hub"), as_json(document), retain=True) == [Reason.SUCCESS]
+    for devices in (live, subscribers(site)):
+        assert received(devices["topics"]) == [as_json(document)]
+        assert b"globex" not in b"".join(received(devices["acme"]))
+        assert trucks(devices["acme"]) == own * splits
+
+
+def test_a_root_inside_a_list_keeps_a_customers_own_message():
+    site = site_with(MqttPayload("hub/#", root="data.0"))
+    devices, payload = subscribers(site), as_json({"data": [ACME, ACME | {"temp": 5}]})
+    publish(site.device("hub"), payload)
+    assert received(devices["acme"]) == [payload]
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        as_json([*records(ACME), {"n": "temp", "v": 9, "t": 60}]),
+        as_json([{"bn": "T1", "n": "temp", "v": 9, "t": -60}, *records(ACME)]),
+        b"customer|acme|truck|T1|temp|4#temp|9",
+        b'cold,truck=T1 customer="acme",temp=4\ncold,truck=T1 temp=9',
+    ],
+    ids=["SenML", "SenML with the label last", "Ultralight", "line protocol"],
+)
+def test_a_label_that_a_source_states_once_holds_for_all_its_readings(payload):
+    site = site_with()
+    devices, alarm = subscribers(site), site.device("alarm", ALARM, user="acme")
+    publish(site.device("hub"), payload)
+    assert received(devices["acme"]) == [payload]
+    assert alarms(alarm)[:1] == ["T1"]
+
+
+def test_a_long_backlog_is_split():
+    site = site_with()
+    devices, alarm = subscribers(site), site.device("alarm", ALARM)
+    payload = as_json([GLOBEX] + [ACME] * 4999)
+    assert publish(site.device("hub"), payload) == [Reason.SUCCESS]
+    site.wait(1)
+    assert (trucks(devices["globex"]), alarms(alarm)) == (["T2"], ["T2"])
+    assert trucks(devices["acme"]) == ["T1"] * 4999
+    assert received(devices["operator"]) == [payload]
+
+
+@pytest.mark.parametrize("qos", [1, 2])
+@pytest.mark.parametrize("encode", [as_json, line], ids=["too many readings", "too many values to decode"])
+def test_the_publisher_learns_that_its_message_stayed_whole(encode, qos):
+    hub = site_with().device("hub")
+    hub.came.clear()
+    for number, count in enumerate((2, READINGS_MAX + 1, 2), 1):
+        hub.say(PublishPacket("hub/1", b"\n".join([encode(ACME)] * count), qos, packet_id=number))
+    replies = [one for one in hub.came if isinstance(one, PubackPacket | PubrecPacket)]
+    assert [one.reason for one in replies] == [Reason.SUCCESS] * 3
+    assert ["delivered whole" in (one.properties.reason_string or "") for one in replies] == [False, True, False]

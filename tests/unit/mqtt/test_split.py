@@ -224,7 +224,7 @@ def test_a_role_accepts_or_refuses_all_readings():
 
 @pytest.mark.parametrize(
     ("payload", "properties", "text"),
-    [(series(1001), (), "1,000 readings"), (series(1000), (("note", "x" * 5000),), "exceed the size of a message")],
+    [(series(5001), (), "5,000 readings"), (series(1000), (("note", "x" * 5000),), "exceed the size of a message")],
     ids=["count", "size"],
 )
 def test_too_many_readings_are_delivered_whole(payload, properties, text):

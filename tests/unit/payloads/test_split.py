@@ -133,8 +133,8 @@ def test_a_broken_line_costs_only_its_own_reading():
 @pytest.mark.parametrize(
     ("payload", "rule", "reason"),
     [
-        ([{"t": 1}] * (READINGS_MAX + 1), {}, "more than 1,000 readings"),
-        ("m t=1\n" * (READINGS_MAX + 1), {}, "more than 1,000 readings"),
+        ([{"t": 1}] * (READINGS_MAX + 1), {}, "more than 5,000 readings"),
+        ("m t=1\n" * (READINGS_MAX + 1), {}, "more than 5,000 readings"),
         ("m t=1\n" * 50_000, {}, "larger than 256 KiB"),
         ({"id": "x" * 60_000, "d": [1] * 100}, {"root": "d", "attributes": {"id": "id"}}, "more than 4 MiB"),
     ],
@@ -168,9 +168,9 @@ def test_a_message_that_stays_whole_is_reported_once_per_topic(monkeypatch):
     monkeypatch.setattr(unread, "TOPICS_LOGGED", 2)
     reader = PayloadReader()
     for topic in "aabc":
-        assert [one["t"] for one in reader.readings(topic, encoded(TWO * 501))] == [20]
+        assert [one["t"] for one in reader.readings(topic, encoded(TWO * 2501))] == [20]
     first, last = (one for one in reader.losses.take_notices() if "delivered whole" in one)
-    assert first.startswith("topic 'a': a payload has more than 1,000 readings")
+    assert first.startswith("topic 'a': a payload has more than 5,000 readings")
     assert "further topics" in last
     assert [one["count"] for one in reader.losses.report()["incomplete"] if "whole" in one["problem"]] == [1, 1, 2]
 
@@ -209,3 +209,19 @@ def test_the_description_names_skipped_values():
 
 def test_zigbee2mqtt_actions_are_no_stations():
     assert "station" not in read("single", "zigbee2mqtt/button/action", preset="zigbee2mqtt")
+
+
+def test_only_an_undated_text_of_the_same_source_is_a_label():
+    first = [{"bn": "a", "bt": AT, "n": "room", "vs": "hall"}, {"n": "battery", "v": 87, "u": "%"}]
+    later = [{"n": "door", "vs": "open", "t": 1}, {"n": "t", "v": 2, "t": 2}, {"bn": "b", "n": "t", "v": 3}]
+    assert split([one | {"bn": one["bn"] + "/"} if "bn" in one else one for one in first + later])[1:] == [
+        {"device": "a", "door": "open", "room": "hall", "time": AT + 1},
+        {"device": "a", "t": 2, "room": "hall", "time": AT + 2},
+        {"device": "b", "t": 3, "time": AT},
+    ]
+
+
+def test_labels_count_towards_the_size_of_a_split_message():
+    reader = splitting()
+    assert len(reader.readings("t", b"note|" + b"x" * 60_000 + b"#t|1" * 100)) == 1
+    assert "more than 4 MiB" in reader.losses.whole
