@@ -28,7 +28,7 @@ from cluster.uplink.dating import Now
 from cluster.uplink.ends import EVERYTHING, RECONNECT, Destination, End, Source
 from cluster.uplink.forms import KEYLESS, NOTICE, Route
 from cluster.uplink.interest import UpstreamInterest
-from cluster.uplink.originals import readings_left
+from cluster.uplink.originals import mark_private, readings_left
 from cluster.uplink.outbox import ROW_BYTES, Outbox
 from cluster.uplink.progress import ProgressReporter
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
@@ -318,7 +318,9 @@ class Uplink:
             return False
         locate, running_us = outbox.dating.locate, outbox.running_us
         # This leaves out the retained values that were already forwarded.
-        selected = self.retained.record_arrivals(running_us)
+        selected = list(self.retained.record_arrivals(running_us))
+        if self._privacy is not None:
+            mark_private(selected, self._privacy)
         corrects = self._route.corrects_clock
         entries = [Entry(one, *(locate(one.time_us) if corrects else (0, 0)), running_us) for one in selected]
         outbox.add(entries)

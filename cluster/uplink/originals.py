@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.uplink.ends import Arrival
-from cluster.uplink.reading import Place, Reading
+from cluster.uplink.reading import Place, PrivacyRules, Reading
 from cluster.wire.content import Content
 from cluster.wire.split import PART, parts_of, publications_of
 
@@ -31,6 +31,14 @@ def arrivals_of(message: Arrival) -> Iterator[Arrival]:
             place.payload, place.content_type = original.payload, original.content_type
         sequence = message.sequence and message.sequence - (len(lines) - 1 - index)
         yield replace(message, publication=publication, sequence=sequence, place=place)
+
+
+def mark_private(readings: Sequence[Reading], privacy: PrivacyRules) -> None:
+    """Mark all readings of each message that must stay on the site. They arrive together, but leave one by one."""
+    private = {one.place.message for one in readings if one.place is not None and privacy.keeps_message(one)}
+    for one in readings if private else ():
+        if one.place is not None and one.place.message in private:
+            one.place.is_private = True
 
 
 def readings_left(reading: Reading | None) -> int:

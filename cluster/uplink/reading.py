@@ -19,6 +19,8 @@ class Place(msgspec.Struct, array_like=True, gc=False):
     payload: bytes = b""
     """The original payload, which only the first reading has, with its content type."""
     content_type: str | None = None
+    is_private: bool = False
+    """Whether the privacy rule `never` withheld a reading of the message when it arrived."""
 
 
 class Reading(msgspec.Struct, array_like=True, gc=False):
@@ -88,6 +90,9 @@ class PrivacyRules(Protocol):
     def apply(self, reading: Reading) -> Leaves | Withheld:
         """Return what may leave of a reading. The reading is the caller's copy, and may be changed in place."""
 
+    def keeps_message(self, reading: Reading) -> bool:
+        """Return whether a reading keeps the other readings of its split message on the site too."""
+
     def local_filter(self, interest: NormalForm) -> NormalForm:
         """Return a filter that holds for every raw reading which satisfies `interest` after `apply`."""
 
@@ -100,6 +105,9 @@ class NoPrivacyRules:
 
     def apply(self, reading: Reading) -> Leaves:
         return Leaves(reading)
+
+    def keeps_message(self, reading: Reading) -> bool:
+        return False
 
     def local_filter(self, interest: NormalForm) -> NormalForm:
         return interest

@@ -124,9 +124,17 @@ class Privacy:
             return self._apply(reading)
         raw = dict(reading.attributes)
         verdict = self._apply(reading)
+        if place.is_private and isinstance(verdict, Leaves):
+            return Withheld("batch")
         if reading.attributes != raw or not (place.index or self._passes_original(place, str(raw.get(TOPIC)))):
             reading.place = None  # the original of its message must not leave
         return verdict
+
+    def keeps_message(self, reading: Reading) -> bool:
+        """Return whether `never` withholds a reading. It may say whom the other readings of its message are about."""
+        if self._never is None:
+            return False
+        return bool(self._never.label(Account(reading, self._payloads, knows_rules=self._knows_rules)))
 
     def _passes_original(self, place: Place, topic: str) -> bool:
         """Return whether a split message could leave unchanged as a whole. It may have more than its readings show."""
