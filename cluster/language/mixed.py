@@ -2,8 +2,11 @@
 
 Its plain names have the values of the newest reading, and `0.temp`, `1.temp` and so on those of each. A filter that is
 true for the newest reading may be false for another, so a permission must not rely on the names in MIXED.
+
+What a broker of 0.26 has stored or forwarded lacks the attribute. `derived_mixed` finds its entries by the positions.
 """
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -19,6 +22,8 @@ MIXED_CHARACTERS: Final = 4096
 """The length beyond which UNLISTED stands for the names that the publication lacks."""
 UNLISTED: Final = "*"
 """An entry in MIXED which means that the readings may have values which neither MIXED nor their positions show."""
+POSITION: Final = re.compile(rb"\.(?:(?<=[\xa3-\xbf]\d\.)|(?<=\xd9.\d\.))", re.DOTALL)
+"""Finds the start of a name such as `0.temp` in encoded publications, with its msgpack header."""
 
 
 def mixed_text(names: Iterable[str]) -> str:
@@ -70,16 +75,55 @@ def matches_every_reading(form: NormalForm, attributes: Mapping[str, Any]) -> bo
     """Return whether a filter is true for a publication, and for each reading if it is a whole message."""
     if not normal_matches(form, attributes):
         return False
+    if MIXED not in attributes and (names := derived_mixed(attributes)):
+        attributes = {**attributes, MIXED: mixed_text(names)}
     if type(text := attributes.get(MIXED)) is not str or normal_matches(certain_form(form), attributes):
         return True
     if not _is_listed(attributes, text):
         return False
     shared = {name: value for name, value in attributes.items() if not is_mixed(name, text)}
+    readings = [
+        shared | {name: value for name, value in one.items() if is_mixed(name, text)} for one in _positions(attributes)
+    ]
+    return bool(readings) and all(normal_matches(form, one) for one in readings)
+
+
+def _positions(attributes: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the values of each position. A position that is a single value has it under the name ""."""
     readings: dict[str, dict[str, Any]] = {}
     for name, value in attributes.items():
-        at, _, own_name = name.partition(".")
-        if at.isdecimal():
-            reading = readings.setdefault(at, dict(shared))
-            if is_mixed(own_name, text):
-                reading[own_name] = value
-    return bool(readings) and all(normal_matches(form, one) for one in readings.values())
+        if name[:1].isdecimal():
+            at, _, own_name = name.partition(".")
+            if at.isdecimal():
+                readings.setdefault(at, {})[own_name] = value
+    return list(readings.values())
+
+
+def derived_mixed(attributes: Mapping[str, Any], *, trusts_positions: bool = False) -> list[str]:
+    """Return the entries of MIXED for a whole message that lacks it, or none for any other publication.
+
+    Args:
+        trusts_positions: Whether to ignore the readings that a cut message has lost.
+    """
+    readings = _positions(attributes)
+    names = dict.fromkeys(name for one in readings for name in one if name)
+    if names.keys().isdisjoint(attributes):  # a whole message repeats its newest reading under plain names
+        return []
+    if CUT in attributes and not trusts_positions:
+        differing = [UNLISTED, *names]
+    else:
+        differing = [name for name in names if not _agree(readings, name)]
+    # A payload rule may have copied a value of the newest reading to a name that no position has.
+    values = {attributes[name] for name in differing if name in attributes}
+    values -= set(str(attributes.get("topic", "")).split("/"))
+    plain = (name for name in attributes if name not in names and name != CUT and not name[:1].isdecimal())
+    return differing + [name for name in plain if attributes[name] in values]
+
+
+def _agree(readings: list[dict[str, Any]], name: str) -> bool:
+    """Return whether all readings have one value for a name, or their common device states one text for it."""
+    stated = [one[name] for one in readings if name in one]
+    if len({(type(one), one) for one in stated}) > 1:
+        return False
+    devices = {one.get("device") for one in readings}
+    return len(stated) == len(readings) or (type(stated[0]) is str and len(devices) == 1 and None not in devices)

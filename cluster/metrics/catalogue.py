@@ -441,12 +441,14 @@ STATE = (
         "refused",
         CONNECTION_POINT,
         "Actions denied by a user's role: publications (`publish`), filters (`receive`), subscriptions above the limit"
-        " (`subscriptions`), and publications delivered but not retained (`valid`).",
+        " (`subscriptions`), publications delivered but not retained (`valid`), and deliveries of messages that are not"
+        " split and may have a reading that the role forbids (`whole`).",
         {
             "publish": "refused_publish",
             "receive": "refused_receive",
             "subscriptions": "refused_subscriptions",
             "valid": "refused_valid",
+            "whole": "refused_whole",
         },
         label="reason",
     ),

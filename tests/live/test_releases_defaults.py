@@ -146,6 +146,8 @@ def test_nobody_sees_more_and_nothing_is_deleted(tmp_path, monkeypatch):
     assert after <= before
     assert {one for one in before if one[0] == "boss"} <= after
     assert ("acme", "past", "batch", "0.customer", "globex") in before - after
+    assert ("acme", "retained", "batch", "0.customer", "globex") in before
+    assert [one for one in after if one[0] == "acme" and one[2] == "batch"] == []
     assert of_office == [1, 2]
     assert sorted(of_members["acme"] + of_members["globex"]) == [0, 1, 2]
     assert (0 in of_members["acme"], 1 in of_members["globex"]) == (True, True)

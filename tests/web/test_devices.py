@@ -282,6 +282,7 @@ async def test_a_customer_sees_only_the_readings_that_its_role_allows(tmp_path):
             (60, message("bolt/1", b'{"temp": 2}', station="truck", customer="bolt", temp=2)),
             (30, message("acme/1", b"secret", station="truck", customer="acme", temp=3, secret=1)),
             (30, {"station": "secret", "customer": "acme", "edge.publisher": "sensor"}),
+            (20, {"station": "truck", "customer": "bolt", "0.customer": "acme", "0.secret": 1, "1.customer": "bolt"}),
         ],
     )
     async with console_of(tmp_path) as console:

@@ -90,7 +90,7 @@ class Feeding:
             chunk = self._without_imitations(session, replay, chunk)
         if session.guard is not None and len(chunk):
             chunk = session.guard.admitted(chunk)
-        chunk = without_forbidden(self._table, session, chunk)
+        chunk = without_forbidden(self._table, session, chunk, is_stored=buffer is replay.rows)
         if len(chunk):
             chunk = addressed(session, without_internal(session, chunk))
         if len(chunk):

@@ -33,6 +33,7 @@ from cluster.connection_point.journal import Journal
 from cluster.connection_point.publishing.originals import sender_of, split_message_of
 from cluster.connection_point.publishing.outcomes import OutcomeCounters
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
+from cluster.connection_point.publishing.unmarked import with_marks
 from cluster.connection_point.publishing.unstored import UnstoredPublications
 from cluster.connection_point.queue.recent import Recent
 from cluster.connection_point.retained.in_flight import RecentValues
@@ -176,8 +177,7 @@ class PublicationIntake:
         if count == 1 and publications.is_mqtt and is_split(payload):
             count, split = reading_count(payload), payload
         elif original and count <= READINGS_MAX:
-            connection = self._table.connection_of(session)
-            sender = sender_of(session.permission, forwards=connection is not None and connection.forwards)
+            sender = sender_of(session.permission, forwards=self._forwards(session))
             split = split_message_of(frame, original, self._payloads, session.permission.user, self._limits, sender)
             if (budget := publications.budget) is not None:
                 budget.publish(0, max(len(split) - size, 0), self._clock.now_ms)  # `charge` adds `size`
@@ -214,6 +214,8 @@ class PublicationIntake:
         if frame.acknowledge == frames.ACKNOWLEDGE_SUMMARIES:
             run = replace(run, has_summaries=True)
         self._recent.accepted.append(run)
+        if not (publications.is_mqtt or split) and self._forwards(session):
+            lengths, payload = with_marks(lengths, payload, self._payloads, session.permission.user, self._limits)
         # A refused publication is replaced by a placeholder instead of being removed. The sequence thus has no gap, and
         # the refusal reaches the client in order, as a rejection by the matchers.
         if split:
@@ -245,6 +247,10 @@ class PublicationIntake:
             self._forwarder.publish(session.access_point, taken)
         if self.credit.time(session, publications.unacknowledged[0][0], is_acknowledged=False):
             self._report(session, [], [])
+
+    def _forwards(self, session: Session) -> bool:
+        connection = self._table.connection_of(session)
+        return connection is not None and connection.forwards
 
     def authorized(self, session: Session, first: int, lengths: bytes, payload: bytes) -> tuple[bytes, bytes]:
         """Return the lengths and payload of publications after applying the user's role to them."""

@@ -15,6 +15,7 @@ traces               records what one client sends and receives
 trace_buffer         the entries of one trace
 publish_permissions  a session's refused publications, and the check that refuses them
 whole_messages       withholds a message that is not split from a session that may not see all of its readings
+withheld             counts and logs those messages
 rule_subscription    one subscription's rule state and backlog
 replay               the position, buffers and stored form of a subscription with `since`
 lag                  the measurement of a subscriber that has a backlog

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from cluster.connection_point.state.prefix_index import PrefixIndex
 from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.shared_rules import SharedRules
+from cluster.connection_point.state.withheld import WithheldMessages
 
 
 @dataclass(slots=True)
@@ -30,6 +31,7 @@ class ClientTable:
     """The `Definition.receives` of each condition and shared rule, by its name."""
     indexes: dict[str, PrefixIndex] = field(default_factory=dict)
     """The index of each prefix whose sessions an operator is deleting."""
+    withheld: WithheldMessages = field(default_factory=WithheldMessages)
     shared_rules: SharedRules = field(init=False)
 
     def __post_init__(self) -> None:

@@ -16,7 +16,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.language import decode_normal
 from cluster.language.filter import parse
 from cluster.language.limits import WIDEST_LIMITS
-from cluster.language.mixed import MIXED, matches_every_reading
+from cluster.language.mixed import MIXED, POSITION, derived_mixed, matches_every_reading
 from cluster.language.normal import NormalForm
 from cluster.messages import RetainedPublication
 from cluster.users.publishing_rights import decode_values
@@ -27,12 +27,13 @@ MARK = MIXED.encode()
 """Every encoded whole message contains these bytes."""
 
 
-def without_forbidden(table: ClientTable, session: Session, chunk: Chunk) -> Chunk:
-    """Remove the whole messages that have a reading which the session may not see."""
-    if (session.permission.unrestricted_receive and not session.is_condition) or MARK not in chunk.payload:
+def without_forbidden(table: ClientTable, session: Session, chunk: Chunk, *, is_stored: bool = False) -> Chunk:
+    """Remove the whole messages that have a reading which the session may not see. A stored one may lack its mark."""
+    if session.permission.unrestricted_receive and not session.is_condition:
         return chunk
-    admits = _test_of(table, session)
-    kept = [at for at, payload in enumerate(chunk.payloads()) if MARK not in payload or admits(payload)]
+    if MARK not in chunk.payload and not (is_stored and POSITION.search(chunk.payload)):
+        return chunk
+    kept = [at for at, payload in enumerate(chunk.payloads()) if _passes(table, session, payload)]
     return chunk if len(kept) == len(chunk) else chunk.select(np.array(kept, np.int64))
 
 
@@ -40,7 +41,21 @@ def retained_without_forbidden(
     table: ClientTable, session: Session, retained: list[RetainedPublication]
 ) -> list[RetainedPublication]:
     """Like `without_forbidden`, for the retained messages of a new subscription."""
-    return [one for one in retained if MARK not in one.payload or _test_of(table, session)(one.payload)]
+    if session.permission.unrestricted_receive and not session.is_condition:
+        return retained
+    return [one for one in retained if _passes(table, session, one.payload)]
+
+
+def _passes(table: ClientTable, session: Session, publication: bytes) -> bool:
+    """Return False for a whole message that must be withheld, and report it."""
+    may_be_whole = MARK in publication or (POSITION.search(publication) and derived_mixed(decode_values(publication)))
+    if not may_be_whole or _test_of(table, session)(publication):
+        return True
+    receiver = (
+        repr(publisher_of(session.client_id)) if session.is_condition else f"the user {session.permission.user!r}"
+    )
+    table.withheld.record(receiver, str(decode_values(publication).get("topic", "")))
+    return False
 
 
 def _test_of(table: ClientTable, session: Session) -> Callable[[bytes], bool]:

@@ -9,6 +9,7 @@ from actors.services.links.running import LinkSettings, running_link
 from cluster import connect
 from cluster.links.directions import LinkOptions
 from cluster.payloads.reader import PayloadReader
+from cluster.uplink import destination
 from cluster.uplink.settings import BrokerSettings
 from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.brokers.links import linked, publish, replayed, retained_at, subscribed
@@ -185,12 +186,10 @@ async def test_a_subscriber_at_the_other_end_gets_the_original_once_and_a_custom
 @pytest.mark.full
 @pytest.mark.parametrize(
     ("privacy", "has_original"),
-    [("{without: [name]}", True), ("{without: [driver]}", False), ("{never: exists driver}", False)],
+    [("{without: [name]}", True), ("{without: [driver]}", False)],
 )
 @conversation
-async def test_the_original_crosses_only_if_no_privacy_rule_changes_or_withholds_a_reading(
-    tmp_path, privacy, has_original
-):
+async def test_the_original_crosses_only_if_no_privacy_rule_changes_a_reading(tmp_path, privacy, has_original):
     for name in ("home", "city"):
         (tmp_path / name).mkdir()
     (tmp_path / "rules.yaml").write_text(f"privacy: {privacy}")
@@ -200,4 +199,60 @@ async def test_the_original_crosses_only_if_no_privacy_rule_changes_or_withholds
         async with linked(tmp_path / "link", home.url, city.url, tmp_path / "rules.yaml", sends_all=True):
             await publish(truck, "log/a", payload)
             assert (await ana.message())[1] == (payload if has_original else b'{"temp":1}')
+        await Device.close_all()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("never", ["exists patient", "exists patient and patient == 7"])
+@conversation
+async def test_a_reading_that_never_leaves_keeps_its_whole_message_on_the_site(tmp_path, never):
+    for name in ("home", "city"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "rules.yaml").write_text(f"privacy: {{never: {never}}}")
+    pulses = [{"n": "pulse", "v": 61}, {"n": "pulse", "v": 140, "t": 60}]
+    private = [
+        json.dumps([{"bn": "bed7/", "bt": 1790000000, "n": "patient", "v": 7}, *pulses]).encode(),
+        b'[{"pulse": 140}, {"patient": 7}, {"pulse": 61}]',
+        b"ward,patient=7 beds=1\nward patient=7\nvitals pulse=140",
+        b'{"pulse": 140}\n{"patient": 7',
+    ]
+    public = b'[{"temp": 1}, {"temp": 2}]'
+    async with edge_broker(tmp_path / "home") as home, edge_broker(tmp_path / "city") as city:
+        bed, ana = await Device().connect(home.mqtt_port), await subscribed(city.mqtt_port, "ana", "log/#")
+        async with linked(tmp_path / "link", home.url, city.url, tmp_path / "rules.yaml", sends_all=True):
+            for payload in (*private, public):
+                await publish(bed, "log/a", payload)
+            assert (await ana.message())[1] == public
+        await Device.close_all()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("count", [1, 400], ids=["short", "cut"])
+@conversation
+async def test_a_whole_message_that_is_forwarded_without_its_mark_gets_it(tmp_path, monkeypatch, count):
+    for name in ("home", "city"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "secret").write_text("home")
+    write_users(tmp_path / "city", home={"publish": "all", "carry": True}, c={"receive": 'truck == "c"'})
+    encoded = destination.encoded
+
+    def without_mark(reading, *limits):  # as a gateway of 0.26 sends it
+        reading.attributes.pop("payload.mixed", None)
+        return encoded(reading, *limits)
+
+    monkeypatch.setattr(destination, "encoded", without_mark)
+    mixed, own = (
+        json.dumps([{"truck": truck, "temp": n} for n, truck in enumerate(["c"] * count + [other, "c"])]).encode()
+        for other in "ac"
+    )
+    rules = {"payloads": [{"topic": "#", "split": False}]}
+    async with edge_broker(tmp_path / "home", mqtt=rules) as home, edge_broker(tmp_path / "city") as city:
+        truck = await Device().connect(home.mqtt_port)
+        customer = await Device().connect(city.mqtt_port, "c", username="c", password=b"c")
+        await customer.subscribe("log/#")
+        upstream = BrokerSettings(city.url, "home", str(tmp_path / "secret"))
+        async with running_uplink(tmp_path / "outbox", home.url, upstream):
+            for payload in (mixed, own):
+                await publish(truck, "log/a", payload)
+            assert (await customer.message())[1] == own
         await Device.close_all()

@@ -308,3 +308,16 @@ def test_the_publisher_learns_that_its_message_stayed_whole(encode, qos):
     replies = [one for one in hub.came if isinstance(one, PubackPacket | PubrecPacket)]
     assert [one.reason for one in replies] == [Reason.SUCCESS] * 3
     assert ["delivered whole" in (one.properties.reason_string or "") for one in replies] == [False, True, False]
+
+
+def test_a_withheld_message_is_counted_and_logged():
+    site = site_with(MqttPayload("hub/#", split=False))
+    hub, _ = site.device("hub"), site.device("live", "hub/#", user="acme")
+    for _ in range(2):
+        publish(hub, FORMATS["list"], retain=True)
+    site.device("later", "hub/#", user="acme")
+    site.wait(1)
+    [line] = [one for one in site.log if "withheld" in one]
+    assert "'acme'" in line
+    assert "'hub/1'" in line
+    assert sum(one.gauges().get("refused_whole", 0) for one in site.assembly.roles.values()) == 3

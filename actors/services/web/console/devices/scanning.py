@@ -20,6 +20,7 @@ from actors.services.web.output import ATTRIBUTE_COLUMNS, attributes_in, microse
 from actors.services.web.portal.positions import TrackerClocks, fix_time_s, position_in
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.language.denormalise import tree_of_normal
+from cluster.language.mixed import matches_every_reading
 from cluster.language.normal import NormalForm, Value
 from cluster.language.text import tree_of_text
 from cluster.output.evaluate import true_rows
@@ -68,8 +69,23 @@ def readings_in(
             wanted &= np.asarray(pc.is_in(rows["kind"], kinds))
             if tree is not None:
                 wanted &= true_rows(tree, rows)
+                _clear_unmarked(wanted, rows, permitted)
             if wanted.any():
                 yield rows if wanted.all() else rows.take(fixed(np.flatnonzero(wanted)))
+
+
+def _clear_unmarked(wanted: np.ndarray, rows: pa.RecordBatch, permitted: NormalForm) -> None:
+    """Deselect the whole messages that lack their mark (`language/mixed.py`), unless all readings are permitted."""
+    has_positions = np.zeros(len(rows), bool)
+    for column in ATTRIBUTE_COLUMNS:
+        bounds = rows[column].offsets.to_numpy()
+        entries = rows[column].values[bounds[0] : bounds[-1]]
+        names = entries.field(0) if pa.types.is_struct(entries.type) else entries
+        found = np.flatnonzero(pc.ascii_is_decimal(pc.utf8_slice_codeunits(names, 0, 1)))
+        has_positions[np.searchsorted(bounds, found + bounds[0], "right") - 1] = True
+    if len(at := np.flatnonzero(wanted & has_positions)):
+        attributes = attributes_in(pa.Table.from_batches([rows.take(fixed(at))]))
+        wanted[at] = [matches_every_reading(permitted, one) for one in attributes]
 
 
 def timed_attributes(rows: pa.RecordBatch) -> Iterator[tuple[dict[str, Value], float]]:
