@@ -40,6 +40,7 @@ KINDS = [
     *("dead-letters-0.jsonl", "commits/*", "*-reserve", "coordinator.lock", "run.json", "*targets*"),
     *("out/**/manifest-*", "out/**/wal-*", "out/**/*.parquet", "out/**/boot-*"),
     *(f"out/**/{name}" for name in ("marks-*", "names-*", "id-*", "log-*", "written-*", "owner", "lock", "running")),
+    "out/**/payloads",
 ]
 IN_CI = {("killed", "sessions-0.db-wal", "halved"), *(("stopped", name, "flipped") for name in DATABASES[:3])}
 CELLS = [
