@@ -8,6 +8,7 @@ import pytest
 from actors.services.links.running import LinkSettings, running_link
 from cluster import connect
 from cluster.links.directions import LinkOptions
+from cluster.payloads.decoded import READINGS_MAX
 from cluster.payloads.reader import PayloadReader
 from cluster.uplink import destination
 from cluster.uplink.settings import BrokerSettings
@@ -255,4 +256,19 @@ async def test_a_whole_message_that_is_forwarded_without_its_mark_gets_it(tmp_pa
             for payload in (mixed, own):
                 await publish(truck, "log/a", payload)
             assert (await customer.message())[1] == own
+        await Device.close_all()
+
+
+@pytest.mark.full
+@conversation
+async def test_every_reading_of_a_long_backlog_crosses_once(tmp_path):
+    for name in ("home", "city"):
+        (tmp_path / name).mkdir()
+    numbers = range(READINGS_MAX)
+    async with edge_broker(tmp_path / "home") as home, edge_broker(tmp_path / "city") as city, connect(city.url) as sdk:
+        truck, arrivals = await Device().connect(home.mqtt_port), await sdk.subscribe("exists n")
+        async with running_uplink(tmp_path / "outbox", home.url, BrokerSettings(city.url)):
+            for _ in range(2):  # the second one finds a wider publish window
+                await publish(truck, "log/a", json.dumps([{"n": n} for n in numbers]).encode())
+                assert [one.attributes["n"] for one in await take(arrivals, len(numbers))] == list(numbers)
         await Device.close_all()
