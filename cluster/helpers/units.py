@@ -44,7 +44,7 @@ _BY_WORD: Final = {
 
 
 def ambiguity_of(name: str, value: object) -> str | None:
-    """Return the error for a retention such as `6m`. That is six minutes, but whoever means months loses data."""
+    """Return the error for a retention such as `6m`. That is six minutes, so a user who means months loses data."""
     if name == "retention_age_s" and (found := re.fullmatch(r"(\d{1,9})\s*m", str(value).strip(), re.ASCII)):
         return f"write {30 * int(found[1])}d for months, or {60 * int(found[1])}s for minutes"
     return None

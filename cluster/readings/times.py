@@ -199,7 +199,7 @@ def survey_times(
     if times.order is None and times.form not in ("", "text"):
         _check_numbers(times)
     if times.lacks_zone:
-        # Whoever names the zone of a local time has chosen that column over one in UTC.
+        # A user who names the zone of a local time has chosen that column over one in UTC.
         _check_other_columns(times, head, [other for other in others if not (zone and columns.zone_in(other))])
         times.overrides_zone = bool(stated and zone)
         if not (stated or zone) and (words := columns.unknown_zone(header, columns.first_values(head))):

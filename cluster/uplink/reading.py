@@ -10,7 +10,7 @@ from cluster.wire.content import Content
 
 
 class Place(msgspec.Struct, array_like=True, gc=False):
-    """Where a reading stands in its split message (`originals.py`)."""
+    """A reading's position in its split message (`originals.py`)."""
 
     message: bytes
     """A digest that identifies the message."""
