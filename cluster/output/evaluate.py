@@ -16,11 +16,12 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
+import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from cluster.language.cut_lists import CUT, WHOLE_LISTS
 from cluster.language.evaluate import evaluate, is_inside
-from cluster.language.inputs import among
+from cluster.language.inputs import among, tree_inputs
 from cluster.language.terms import Term, term_of
 from cluster.language.tree import (
     EVERYTHING,
@@ -37,6 +38,8 @@ from cluster.language.tree import (
     Tree,
     is_term,
 )
+from cluster.wire.content import CONTENT
+from cluster.wire.split import STORED_MARK
 
 COLUMNS = ("numbers", "integers", "strings", "flags", "nulls")
 
@@ -98,7 +101,16 @@ class _Entries:
 
 def true_rows(tree: Tree, batch: pa.RecordBatch) -> Truth:
     """Return a mask of the rows for which the filter is true. The batch must contain COLUMNS."""
-    return _Batch(batch).result(tree).true
+    return _Batch(_without_originals(batch) if CONTENT in tree_inputs(tree) else batch).result(tree).true
+
+
+def _without_originals(batch: pa.RecordBatch) -> pa.RecordBatch:
+    """Empty each content that has a split message, because a filter on it would reveal other customers' readings."""
+    strings = batch.column("strings")
+    texts = strings.items.cast(pa.string())
+    has_original = pc.and_(pc.equal(strings.keys, CONTENT), pc.match_substring(texts, STORED_MARK.decode()))
+    emptied = pa.MapArray.from_arrays(strings.offsets, strings.keys, pc.if_else(has_original, "", texts))
+    return batch.set_column(batch.schema.get_field_index("strings"), "strings", emptied)
 
 
 @dataclass(slots=True)

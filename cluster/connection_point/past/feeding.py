@@ -82,7 +82,7 @@ class Feeding:
         cost_us = RULE_COST if has_rule else plain_cost_us
         cost_us = cost_us if replay.is_live else max(cost_us, STORED_COST_MIN)
         taken = _take(buffer, min(space, budget_us // cost_us + 1), self.batch_bytes)
-        if buffer is replay.rows:  # a live notification could have a forged one
+        if buffer is replay.rows:  # in a live notification, a publisher could have forged the stored message
             taken = with_originals(taken, replay.marks, partial(self._takes_original, session, replay))
         chunk = _new_of(replay, taken)
         replay.save(chunk)

@@ -165,3 +165,20 @@ def test_a_publisher_cannot_forge_the_split_message_of_a_stored_row():
         assert take_content({CONTENT: text}).split_message == forged
         row = stored_attributes(msgspec.msgpack.encode({CONTENT: text, "topic": "t"}), with_payload=True)
         assert take_content(row) == Content(payload=b"1")
+
+
+@pytest.mark.full
+@conversation
+async def test_a_filter_cannot_test_the_stored_original_with_other_customers_readings(tmp_path):
+    write_users(tmp_path, ana={"publish": "all", "receive": "id == 'a'", "past": "all"})
+    async with edge_broker(tmp_path, output=OUTPUT) as broker:
+        async with aiomqtt.Client("127.0.0.1", broker.mqtt_port, username="ana", password="ana") as device:
+            await device.publish("t", json.dumps([{"id": "a"}, {"id": "b", "code": "secret"}]), qos=1)
+        async with connect(broker.url, user="ana", password="ana") as client:
+
+            async def count(text):
+                return len([one async for one in await client.subscribe(text, since="1h", before="now")])
+
+            assert await count("exists id") == 1
+            for tested in ("`\0content`", "lower(`\0content`)"):
+                assert await count(f"{tested} contains 'secret'") == await count(f"{tested} contains 'other'") == 0
