@@ -234,8 +234,8 @@ class MqttDestination(_MqttEnd, Destination):
         login = ConnectPacket(version=version, client_id=client_id, clean_start=False, keep_alive=KEEP_ALIVE_S)
         super().__init__(replace(login, properties=Properties(session_expiry_interval=expires_s)))
         self._origin = (ORIGIN_CLUSTER, origin)
-        self._in_flight: dict[int, int | str] = {}
-        """The sequence number, or the withdrawn key, of each unacknowledged message by packet id, oldest first."""
+        self._in_flight: dict[int, range | str] = {}
+        """The sequence numbers, or the withdrawn key, of each unacknowledged message by packet id, oldest first."""
         self._withdrawals: deque[str] = deque()
         """The keys whose withdrawal waits for the broker's flow control."""
         self._packet_id = self._sent = 0  # the last packet id used, and the last sequence number sent
@@ -260,22 +260,35 @@ class MqttDestination(_MqttEnd, Destination):
     def send(self, first_sequence: int, readings: Sequence[Reading | None]) -> int:
         sent, credit = 0, self.credit
         while sent < len(readings) and credit:
-            reading, sequence, count = readings[sent], first_sequence + sent, 1
-            if (message := whole_message(readings, sent)) is not None:  # the original stands for all its readings
-                original, own = message
-                reading, count = replace(own[-1], content=original), len(own)
+            reading, sequence = readings[sent], first_sequence + sent
+            count = self._send_original(sequence, whole_message(readings, sent))
+            if not count:
+                count = 1
+                if reason := self._send_reading(reading, range(sequence, sequence + 1)):
+                    self.refused[sequence] = reason
             sent, credit = sent + count, credit - 1
             self._sent = sequence + count - 1
-            if reading is None:
-                self.refused[sequence] = "it may no longer leave"
-            elif not reading.is_withdrawal:  # which `withdraw` sends
-                packet = self._packet_of(reading)
-                if packet.retain and self._broker_limits.retain_available == 0:
-                    packet, self.not_retained[sequence] = replace(packet, retain=False), "the broker retains nothing"
-                if reason := self._publish(packet, sequence):
-                    self.refused[sequence] = reason
         self._advance_window()
         return sent
+
+    def _send_original(self, first: int, message: tuple[Content, list[Reading]] | None) -> int:
+        """Send an original in place of its readings, and return their number, or 0 if they must be sent alone."""
+        if message is None:
+            return 0
+        original, own = message
+        refusal = self._send_reading(replace(own[-1], content=original), range(first, first + len(own)))
+        return 0 if refusal else len(own)
+
+    def _send_reading(self, reading: Reading | None, sequences: range) -> str:
+        """Send the message that stands for these readings and return "", or return why it is refused."""
+        if reading is None:
+            return "it may no longer leave"
+        if reading.is_withdrawal:  # which `withdraw` sends
+            return ""
+        packet = self._packet_of(reading)
+        if packet.retain and self._broker_limits.retain_available == 0:
+            packet, self.not_retained[sequences[0]] = replace(packet, retain=False), "the broker retains nothing"
+        return self._publish(packet, sequences)
 
     def withdraw(self, key: str) -> None:
         if is_topic(key) and self._broker_limits.retain_available != 0:
@@ -284,7 +297,7 @@ class MqttDestination(_MqttEnd, Destination):
         else:
             self.withdrawn[key] = ""
 
-    def _publish(self, packet: PublishPacket, sequence_or_key: int | str) -> str:
+    def _publish(self, packet: PublishPacket, sequences_or_key: range | str) -> str:
         """Send a message and return "", or return why the broker would not take it."""
         while (packet_id := self._packet_id % _PACKET_IDS + 1) in self._in_flight:
             self._packet_id = packet_id
@@ -294,19 +307,19 @@ class MqttDestination(_MqttEnd, Destination):
             return error.text
         if (limit := self._broker_limits.maximum_packet_size) is not None and len(data) > limit:
             return f"the message has {len(data)} bytes, and the broker takes {limit}"
-        self._packet_id, self._in_flight[packet_id] = packet_id, sequence_or_key
+        self._packet_id, self._in_flight[packet_id] = packet_id, sequences_or_key
         self.output.append(data)
         return ""
 
     def _handle(self, packet: Packet, uptime_us: int) -> None:
         del uptime_us
         if isinstance(packet, PubackPacket) and packet.packet_id in self._in_flight:
-            sequence_or_key = self._in_flight.pop(packet.packet_id)
+            sequences_or_key = self._in_flight.pop(packet.packet_id)
             reason = _text(packet.reason, packet.properties) if packet.reason >= Reason.UNSPECIFIED_ERROR else ""
-            if isinstance(sequence_or_key, str):
-                self.withdrawn[sequence_or_key] = reason
+            if isinstance(sequences_or_key, str):
+                self.withdrawn[sequences_or_key] = reason
             elif reason:
-                self.refused[sequence_or_key] = reason
+                self.refused |= dict.fromkeys(sequences_or_key, reason)
             self._advance_window()
 
     def _advance_window(self) -> None:
@@ -316,7 +329,7 @@ class MqttDestination(_MqttEnd, Destination):
             empty = PublishPacket(key, b"", qos=1, retain=True, properties=Properties(user_property=(self._origin,)))
             if reason := self._publish(empty, key):
                 self.withdrawn[key] = reason
-        oldest = next((one for one in self._in_flight.values() if isinstance(one, int)), self._sent + 1)
+        oldest = next((one[0] for one in self._in_flight.values() if isinstance(one, range)), self._sent + 1)
         self.acknowledged = max(self.acknowledged, oldest - 1)
 
     def _packet_of(self, reading: Reading) -> PublishPacket:

@@ -182,7 +182,8 @@ class PublicationIntake:
             if (budget := publications.budget) is not None:
                 budget.publish(0, max(len(split) - size, 0), self._clock.now_ms)  # `charge` adds `size`
                 # Only a real split message may overshoot a rate limit. A client cannot know, so it is not cut off.
-                has_no_credit = not split and credited > publications.credit_upto
+                # A gateway or link has already acknowledged its readings, so it pays by waiting afterwards instead.
+                has_no_credit = not split and credited > publications.credit_upto and not self._forwards(session)
             credited = first
         last = first + count - 1
         self.credit.charge(session, credited, count, size)

@@ -10,7 +10,8 @@ from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import ConnackPacket, Properties, PubackPacket, PublishPacket
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reasons import Reason
-from cluster.uplink.reading import Reading
+from cluster.uplink.reading import Place, Reading
+from cluster.wire.content import Content
 from tests.support import fault_proxy as proxy
 from tests.support.brokers.edge import edge_broker
 from tests.support.brokers.links import linked, publish, subscribed
@@ -127,3 +128,21 @@ def test_the_source_acknowledges_only_what_is_stored_and_counts_what_overflows(m
     assert (len(end.arrivals), end.lost, end.output) == (2, 1, [])
     end.stored()
     assert end.output == [encode(PubackPacket(one), 5) for one in (1, 2)]
+
+
+def split_readings(original):
+    places = [Place(b"digest", index, 3, original if index == 0 else b"") for index in range(3)]
+    return [Reading({"topic": "t", "n": one.index}, Content(payload=b"%d" % one.index), place=one) for one in places]
+
+
+def test_a_refused_original_counts_as_all_of_its_readings():
+    end = opened(MqttDestination("a", 5, "madrid-1"))
+    assert (end.send(1, split_readings(b"[0, 1, 2]")), len(end.output), end.acknowledged) == (3, 1, 0)
+    end.received(encode(PubackPacket(1, Reason.NOT_AUTHORIZED), 5), 0)
+    assert (end.acknowledged, list(end.refused)) == (3, [1, 2, 3])
+
+
+def test_the_readings_cross_alone_if_the_original_is_too_large_for_the_broker():
+    end = opened(MqttDestination("a", 5, "madrid-1"), maximum_packet_size=100)
+    assert end.send(1, split_readings(b"x" * 200)) == 3
+    assert ([packet[-1:] for packet in end.output], end.refused) == ([b"0", b"1", b"2"], {})

@@ -272,3 +272,25 @@ async def test_every_reading_of_a_long_backlog_crosses_once(tmp_path):
                 await publish(truck, "log/a", json.dumps([{"n": n} for n in numbers]).encode())
                 assert [one.attributes["n"] for one in await take(arrivals, len(numbers))] == list(numbers)
         await Device.close_all()
+
+
+@pytest.mark.full
+@conversation
+async def test_a_message_beyond_the_first_window_is_not_refused_if_its_original_is(tmp_path):
+    for name in ("home", "city"):
+        (tmp_path / name).mkdir()
+    write_users(tmp_path / "city", site={"publish": "all", "receive": "all", "carry": True, "interest": "filter"})
+    (secret := tmp_path / "secret").write_text("site")
+    numbers = range(300)
+    padded = json.dumps([{"n": n} for n in numbers], indent=500).encode()  # over 8 times the size of its readings
+    async with (
+        edge_broker(tmp_path / "home") as home,
+        edge_broker(tmp_path / "city") as city,
+        connect(city.url, user="site", password="site") as sdk,
+    ):
+        truck, arrivals = await Device().connect(home.mqtt_port), await sdk.subscribe("exists n")
+        upstream = BrokerSettings(city.url, user="site", password_file=str(secret))
+        async with running_uplink(tmp_path / "outbox", home.url, upstream):
+            await publish(truck, "log/a", padded)
+            assert [one.attributes["n"] for one in await take(arrivals, len(numbers))] == list(numbers)
+        await Device.close_all()
