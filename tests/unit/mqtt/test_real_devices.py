@@ -3,10 +3,12 @@
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from cluster.config import MqttSettings
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import (
+    NO_PROPERTIES,
     DisconnectPacket,
     Properties,
     PubackPacket,
@@ -94,7 +96,7 @@ def test_a_packet_of_the_announced_size_is_delivered_and_retained(kind, session)
         "accents": "é".encode() * (size // 2),
     }[kind]
     hub.say(PublishPacket("trucks/1", payload, 1, True, packet_id=1))
-    assert hub.came[-1] == PubackPacket(1)
+    assert replace(hub.came[-1], properties=NO_PROPERTIES) == PubackPacket(1)  # it may say that filters see no values
     for one in (reader, site.device("late", "trucks/1", slot=1)):
         assert one.came[-1].payload == payload
 
