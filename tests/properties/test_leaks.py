@@ -62,8 +62,8 @@ def test_a_private_value_in_a_summary_is_found(tmp_path, monkeypatch):
 
 @slow
 def test_every_way_shows_a_role_that_is_not_applied(tmp_path, monkeypatch):
-    of_user = permission._of_user
-    monkeypatch.setattr(permission, "_of_user", lambda text, *given: of_user(widened(text), *given))
+    of_user = permission.filter_of_user
+    monkeypatch.setattr(permission, "filter_of_user", lambda text, *given: of_user(widened(text), *given))
     with pytest.raises(Leak) as found:
         asyncio.run(run(tmp_path, 1))
     assert found.value.ways_in == {

@@ -44,7 +44,7 @@ def list_of(issuer, *revoked, age=DAY / 2, reason=None, scope=None):
         builder = builder.add_revoked_certificate(entry.build())
     if scope:
         point = x509.IssuingDistributionPoint(
-            [x509.UniformResourceIdentifier(scope)], None, *[False] * 2, None, *[False] * 2
+            [x509.UniformResourceIdentifier(scope)], None, False, False, None, False, False
         )
         builder = builder.add_extension(point, True)
     return builder.sign(issuer._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
