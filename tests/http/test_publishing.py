@@ -10,6 +10,7 @@ import aiomqtt
 import pytest
 
 from actors.services.web.api import clients, publishing
+from cluster.payloads.decoded import READINGS_MAX
 from cluster.wire.content import About
 from tests.support.conversation import conversation
 from tests.support.web.http_api import OTHER_SECRET, api_of, login, set_users
@@ -241,7 +242,7 @@ async def test_a_payload_rule_splits_messages_and_uplinks(tmp_path):
         for row, found in zip(rows, await received(stream, 2), strict=True):
             assert found.items() >= (row | {"station": "cellar"}).items()
         assert await api.post("topics/other", rows, user="boss") == {"published": 2}
-        whole = await api.post("topics/log/a", {"rows": rows * 501}, user="boss")
+        whole = await api.post("topics/log/a", {"rows": rows * (READINGS_MAX // 2 + 1)}, user="boss")
         assert (whole["published"], "delivered whole" in whole["warning"]) == (1, True)
 
 
