@@ -95,7 +95,7 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     """The topic filter with its `?FILTER` suffix, if the subscription also matches that as it is written, or ""."""
 
     def has_topic(self, topic: str) -> bool:
-        """Return whether a topic matches exactly. `filter` can match a few more."""
+        """Return whether the subscription selects a topic. Its compiled `filter` can match a few more topics."""
         if topic == self.topic_filter or topic_matches(self.topic_filter, topic):
             return True
         return bool(self.literal) and topic_matches(self.literal, topic)

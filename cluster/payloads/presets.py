@@ -25,7 +25,7 @@ class Preset(NamedTuple):
     suffix: str = ""
     """The end of a side topic that is read like the device's own topic, unless another payload rule matches it."""
     batch_key: str = ""
-    """The only member of a payload that has a list of readings in place of one."""
+    """The key that holds a batch: a payload with only this key has a list of readings under it."""
 
 
 def _position(*objects: str) -> dict[str, list[str]]:

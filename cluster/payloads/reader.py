@@ -579,8 +579,8 @@ class PayloadReader:
             # Skipped values that belong to no reading are reported once, with the first.
             collectors[0].take_skips(unassigned)
             if unread:
-                # These may belong to anybody. One reading without values stands for them, so that the original reaches
-                # only a role that needs no values.
+                # The unread parts may belong to any customer. A reading without values represents them, so that
+                # the original reaches only a role that tests no values.
                 collectors.insert(0, Collector(capacity, self.string_bytes, traces=traces))
                 collectors[0].add(CUT, unread)
                 check_readings(len(collectors))

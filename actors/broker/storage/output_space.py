@@ -62,7 +62,7 @@ class OutputSpace:
         # A burst can outrun the sealing thread. Two steps, because the first may have begun before this append.
         for steps_left in (0,) if self.is_exhausted else (2, 1, 0):
             if (space := self.measure()).fits(size, is_owed=False):
-                # Only a small part of the spare space, because other exit points may share the disk.
+                # Measure again after a small part of the spare space, because other exit points may share the disk.
                 self._unmeasured_bytes = min((space.spare - 2 * size) // 16, UNMEASURED_BYTES_MAX)
                 self.waiting_bytes, self.is_exhausted = 0, False
                 return True

@@ -56,7 +56,7 @@ class Retry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StoredWindow(Enum):
-    """Whether the disk has the connection's window, which a restart takes for sent."""
+    """Whether the connection's send window is stored. After a restart, a stored window counts as sent."""
 
     OMITTED = auto()
     """An MQTT login has yet to get its CONNACK. A crash must not make it skip its messages with QoS 0."""
