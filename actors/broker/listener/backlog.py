@@ -21,6 +21,7 @@ class Backlog:
         """The held bytes by connection, in the order of their turns, with the time since which they wait for it."""
         self.paused: set[int] = set()
         self.taken_bytes = 0
+        self.missing: Callable[[int], int] = lambda _: 0
 
     def add(self, read: ClientBytes) -> None:
         connection, data, _ = read
@@ -44,8 +45,8 @@ class Backlog:
         turn_bytes = max(CLIENT_BYTES, size // len(connections))
         for connection in connections:
             data = reads.pop(connection).data
-            if len(data) > turn_bytes:
-                data, reads[connection] = data[:turn_bytes], ClientBytes(connection, data[turn_bytes:], now_us)
+            if len(data) > turn_bytes and len(data) > (cut := turn_bytes + self.missing(connection)):
+                data, reads[connection] = data[:cut], ClientBytes(connection, data[cut:], now_us)
             elif connection in self.paused:
                 self._resume(connection)
             # The NamedTuple constructor takes twice as long as tuple.__new__.

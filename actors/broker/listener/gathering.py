@@ -140,6 +140,13 @@ class Gathering:
             self.backlog.add(read)
             return True
         if (
+            len(data) > SMALL_BYTES
+            and connection not in self._waiting
+            and self.backlog.missing(connection) >= len(data)
+        ):
+            self._dispatch(read)
+            return False
+        if (
             self.backlog.reads
             or len(self._waiting) > SATURATED_READS_MAX // 2
             or self._waiting_bytes > self._scale * TURN_BYTES

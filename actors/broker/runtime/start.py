@@ -321,6 +321,12 @@ async def start_role(
             shell.clients.descriptors_max = point.parts.connections.descriptors_max
             prompt, gathering = point.parts.prompt_subscribers, shell.clients.gathering
             gathering.awaited = prompt.awaited
+
+            def missing(number: int) -> int:
+                mqtt = getattr(point.parts.connections.sockets.get(number), "mqtt", None)
+                return mqtt._reader._needed - mqtt._reader.pending if mqtt and mqtt._reader.pending else 0
+
+            gathering.backlog.missing = missing
             moves = point.parts.handovers  # a batch takes several turns, and brings more relief than the backlog
             gathering.has_undelivered = lambda: (
                 bool(handover and handover.due) or prompt.needs_cpu or moves.are_advancing
