@@ -100,6 +100,11 @@ def test_a_seed_that_once_failed_holds_with_the_workloads_that_it_had():
 
 
 @pytest.mark.full
+def test_the_keep_alive_ends_a_connection_whose_takeover_the_device_has_given_up():
+    assert play(18610014).failure is None
+
+
+@pytest.mark.full
 def test_logins_do_not_wait_for_a_socket_that_could_not_be_passed():
     assert play(91039, forced="+saturated,+paced,+fleet,+retained,+devices,+moves,+crash,-placement").failure is None
 

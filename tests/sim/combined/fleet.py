@@ -165,6 +165,7 @@ class Member(MqttClient):
         elif connection.is_in and not connection.is_over:
             self.run.note(f"{self.name} takes its own connection over")
             self._quitted.append(connection)
+            connection.socket.is_abandoned = True
 
     def leave(self):
         if not (connection := self.connections[-1]).socket.is_closing():

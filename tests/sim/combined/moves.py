@@ -84,9 +84,10 @@ class Moves:
         reasons = [text for _, text in link.to_log if text.startswith("silent for")]
         reasons += [frame.reason] if type(frame) is Bye and frame.code == "slow" else []
         if reasons and link.version == 5 and (socket := self.network.sockets.get(endpoint.connection.number)):
-            require(
-                socket.is_closing() or socket.latency_s is None, f"liveness: {link.client_id} is cut off: {reasons}"
-            )
+            # A login that the device gives up takes nothing over, so only the keep-alive ends the earlier connection.
+            has_timed_out = socket.is_abandoned and socket.silent_s >= 1.5 * endpoint.mqtt.login.connect.keep_alive > 0
+            is_right = socket.is_closing() or socket.latency_s is None or has_timed_out
+            require(is_right, f"liveness: {link.client_id} is cut off: {reasons}")
 
     def aim(self, *pair):
         self._pair, self._steps, self._target, self._began = pair, set(), self.rng.randint(1, STEPS), self.run.now

@@ -36,9 +36,11 @@ class Socket(asyncio.Transport):
     was_moved: the broker closed it to make the client reconnect elsewhere.
     latency_s: the delay towards the client. If it is None, the client gets nothing more, not even the close.
     is_unread: the broker has read nothing from it yet.
+    is_abandoned: the client has left it open, but no longer pings on it, because it connects again.
     """
 
     name, latency_s, arrival, was_expelled, was_moved, is_unread = "", 0, 0, False, False, True
+    is_abandoned = False
 
     def __init__(self, network, peer, number, protocol):
         super().__init__()
@@ -67,6 +69,11 @@ class Socket(asyncio.Transport):
 
     def is_closing(self):
         return self._is_closing
+
+    @property
+    def silent_s(self):
+        """The time since the client last wrote."""
+        return self._network.loop.time() - self._written
 
     def get_write_buffer_size(self):
         return 0
