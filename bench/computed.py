@@ -11,11 +11,13 @@ import random
 import statistics
 import sys
 import time
+from functools import partial
 from typing import Any
 
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show
+from bench.common.process import cpu_s_per_call
 from cluster.index import DecodedBatch, Index, ReusableBuffer
 from cluster.language.filter import read_filter
 from cluster.language.limits import DEFAULT_LIMITS
@@ -48,12 +50,15 @@ def checksum_after_warming_up(index: Index, batches: list[DecodedBatch]) -> tupl
 def measure(indexes: dict[str, Index], batches: list[DecodedBatch], repeats: int) -> dict[str, dict[str, float]]:
     times_us: dict[str, list[float]] = {form: [] for form in indexes}
     for_batch, for_hits = ReusableBuffer(), ReusableBuffer()
+
+    def match_all(index: Index) -> None:
+        for batch in batches:
+            index.match(DecodedBatch(batch.lengths, batch.payload, buffer=for_batch), for_hits)
+
     for _ in range(repeats):
         for form, index in indexes.items():
-            begin = time.thread_time()
-            for batch in batches:
-                index.match(DecodedBatch(batch.lengths, batch.payload, buffer=for_batch), for_hits)
-            times_us[form].append(1e6 * (time.thread_time() - begin) / sum(batch.count for batch in batches))
+            used_s = cpu_s_per_call(partial(match_all, index), time.thread_time)
+            times_us[form].append(1e6 * used_s / sum(batch.count for batch in batches))
     return {
         form: {
             "us_per_publication": round(statistics.median(times), 2),

@@ -21,7 +21,6 @@ import random
 import statistics
 import tempfile
 import time
-import timeit
 import tracemalloc
 from collections.abc import Iterable, Iterator
 from contextlib import closing
@@ -37,6 +36,7 @@ from actors.broker.storage.session_store import SessionStore
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show
+from bench.common.process import cpu_s_per_call
 from cluster.config import FoldingSettings
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.journal import Append, SaveRule
@@ -138,7 +138,7 @@ def growth(keys: int, seed: int, repeats: int, names: list[str], *, trace: bool)
     seconds = {}
     for name in names:
         rule = GROWING[name]
-        seconds[name] = min(timeit.repeat(partial(fold_all, rule, stream), gc.enable, time.process_time, repeats, 1))
+        seconds[name] = min(cpu_s_per_call(partial(fold_all, rule, stream), time.process_time) for _ in range(repeats))
         results[f"{keys}_{name}_us"] = round(seconds[name] / len(stream) * 1e6, 2)
         if not trace:
             continue

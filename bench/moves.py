@@ -198,7 +198,7 @@ def compare(options: argparse.Namespace, case: str) -> dict[str, Any]:
     if not options.busy:
         for name, own in rounds.items():
             results[name]["rounds_us"] = [round(one["move_us"]) for one in own]
-        if options.checkout:
+        if options.checkout and results["baseline"]["move_us"]:
             results["ratio"] = round(results["this"]["move_us"] / results["baseline"]["move_us"], 2)
     return results
 

@@ -16,6 +16,7 @@ import mqtt5
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show
+from bench.common.process import cpu_s_per_call
 from cluster.mqtt.encoding import encode, encode_publish
 from cluster.mqtt.packets import ConnectPacket, PublishPacket
 from cluster.mqtt.reader import PacketReader
@@ -43,12 +44,11 @@ def main(arguments: list[str] | None = None) -> int:
     old_chunk = encode(packet, 4) * options.chunk
 
     def rate(work: Callable[[], object]) -> int:
-        best = 1e9
-        for _ in range(options.repeats):
-            begin = time.process_time()
+        def job() -> None:
             for _ in range(rounds):
                 work()
-            best = min(best, time.process_time() - begin)
+
+        best = min(cpu_s_per_call(job, time.process_time) for _ in range(options.repeats))
         return int(rounds * options.chunk / best)
 
     ours_read = rate(lambda: read(reader, chunk))

@@ -5,12 +5,14 @@ import contextlib
 import os
 import socket
 import time
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from pathlib import Path
 from typing import Any
 
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _PAGE = os.sysconf("SC_PAGE_SIZE")
+CPU_TICK_S = 1 / _TICKS_PER_S
+"""The longest step of a CPU clock. Another process's clock advances at scheduler ticks, and on some kernels all do."""
 
 
 def run[T](work: Coroutine[Any, Any, T]) -> T:
@@ -36,8 +38,17 @@ def cpu_s(pid: int) -> float:
 
 
 def processor_s(pid: int) -> float:
-    """Return the processor time of all threads of a process, to the nanosecond. Raises OSError if it is gone."""
+    """Return the processor time of all threads of a process, up to CPU_TICK_S late. Raises OSError if it is gone."""
     return time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns
+
+
+def cpu_s_per_call(job: Callable[[], object], clock: Callable[[], float]) -> float:
+    """Return the CPU time of a job, which is never zero: a short job is repeated until the clock has advanced."""
+    began_s, calls, used_s = clock(), 0, 0.0
+    while not used_s:
+        job()
+        calls, used_s = calls + 1, clock() - began_s
+    return used_s / calls
 
 
 def wake_ups(pid: int) -> int:

@@ -133,7 +133,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Brok
         own["cpu_times"] = {
             name: round(own["cpu_us"]["broker"] / rates[rate]["cpu_us"]["broker"], 2)
             for name, rates in others.items()
-            if rate in rates
+            if rate in rates and rates[rate]["cpu_us"]["broker"]
         } | {"goal_at_most": STORING_GOAL}
     for rate, own in found["kittiwake"]["rates"].items():
         other = found["mosquitto"]["rates"].get(rate) if "mosquitto" in found else None

@@ -10,6 +10,7 @@ import msgpack
 import numpy as np
 import numpy.typing as npt
 
+from bench.common.process import cpu_s_per_call
 from bench.workloads import Publication
 from cluster.index import DecodedBatch, Index
 
@@ -78,9 +79,7 @@ def cpu_us[Name: Hashable](
     try:
         for _ in range(repeats):
             for name, job in jobs.items():
-                begin = time.thread_time()
-                job()
-                times[name].append((time.thread_time() - begin) / publications * 1e6)
+                times[name].append(cpu_s_per_call(job, time.thread_time) / publications * 1e6)
     finally:
         gc.enable()
     return times

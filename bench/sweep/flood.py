@@ -9,7 +9,7 @@ import time
 
 from bench.sweep.clients import SweepError
 from bench.sweep.devices import Devices
-from bench.sweep.generator import SAMPLE_S, STEP_S, Generator
+from bench.sweep.generator import SAMPLE_S, STEP_S, Generator, has_advanced
 from bench.sweep.trial import RAMP
 
 DEVICES_PER_TURN = 16
@@ -56,7 +56,7 @@ class FloodGenerator(Generator):
             for client in self._turns:
                 self._sockets[client].sendall(devices.readings(client, self._trial.window))
             began, sample_s = time.monotonic(), RAMP * seconds
-            while (now_s := time.monotonic() - began) < seconds or len(samples) < 2 or samples[0][2] == samples[-1][2]:
+            while (now_s := time.monotonic() - began) < seconds or not has_advanced(samples):
                 self._serve(subscribers)
                 if now_s >= sample_s:
                     samples.append([now_s, devices.published - devices.completed, devices.completed, *self._used_s()])
