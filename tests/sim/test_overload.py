@@ -274,3 +274,11 @@ def test_the_wait_of_a_backlog_does_not_count_against_the_keep_alive(unread_us, 
     Client(broker, "brief", keep_alive=1)
     broker.run(3)
     assert broker.gauges["connections"] == connections
+
+
+@pytest.mark.parametrize(("window", "pauses"), [(20, False), (100, True)])
+def test_a_small_window_does_not_pause_the_backlog(window, pauses):
+    broker = Broker()
+    broker.subscriber(window=window)
+    broker.flood(1)
+    assert broker._assembly.roles[broker._point].machine.parts.prompt_subscribers.needs_cpu == pauses

@@ -76,7 +76,8 @@ class PromptSubscribers:
     @property
     def needs_cpu(self) -> bool:
         """Whether publishers wait for deliveries that would be faster if this process accepted nothing meanwhile."""
-        return self._clock.is_busy and any(one.lag and one.lag.holds for one in self.holding.values())
+        lags = (one.lag for one in self.holding.values())
+        return self._clock.is_busy and any(lag and lag.holds and not 0 < lag.window < AMPLE_WINDOW for lag in lags)
 
     def hold(self, session: Session, count: int, tokens: list[Token], runs: list[int]) -> None:
         """Make the publishers of the `count` newest notifications wait, if a prompt subscriber's queue is too long."""
