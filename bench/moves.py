@@ -23,7 +23,6 @@ import asyncio
 import contextlib
 import json
 import ssl
-import subprocess
 import sys
 import tempfile
 import time
@@ -37,7 +36,7 @@ import msgspec
 
 from actors.broker.listener.open_files import allow_open_files
 from actors.broker.storage.users_file import write_users
-from bench.common.brokers import KITTIWAKE, THIS_CHECKOUT, RunningBroker, inside, own_broker
+from bench.common.brokers import THIS_CHECKOUT, own_broker, run_command, sessions_of
 from bench.common.certificates import certificates, device_context
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
@@ -114,10 +113,7 @@ class Fleet:
 
 
 async def _command(checkout: Path, directory: str, *words: str) -> None:
-    command = [*KITTIWAKE, *words, "--config", str(Path(directory, "config.yaml"))]
-    done = await asyncio.to_thread(
-        lambda: subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, **inside(checkout))
-    )
+    done = await run_command(checkout, directory, *words)
     if done.returncode:
         raise SweepError(f"kittiwake {words[0]} has failed: {done.stdout}{done.stderr}")
 
@@ -137,12 +133,6 @@ async def _used(pids: list[int], work: Awaitable[None]) -> tuple[float, float]:
     return sum(map(processor_s, pids)) - used_s, time.monotonic() - began_s
 
 
-async def _sessions(broker: RunningBroker) -> list[int]:
-    assert broker.status is not None, "it is Kittiwake"
-    members = sorted((await broker.status())["members"], key=lambda row: row["slot"])
-    return [row["counters"]["durable_sessions"] for row in members if row["layer"] == "connection_point"]
-
-
 async def measure(options: argparse.Namespace, checkout: Path, case: str, directory: str) -> dict[str, float]:
     """Run one round. Raises SweepError."""
     devices = Devices(options.devices, SUBSCRIBERS, is_persistent=True).publishers
@@ -160,7 +150,7 @@ async def measure(options: argparse.Namespace, checkout: Path, case: str, direct
         with contextlib.closing(fleet):
             await fleet.check()
             await _command(checkout, directory, "scale", f"workers={options.workers}")
-            before = await _sessions(broker)
+            before = await sessions_of(broker)
             pids = list(filter(is_actor, process_tree(broker.root_pid)))
             if options.busy:
                 fleet.is_busy = True
@@ -170,7 +160,7 @@ async def measure(options: argparse.Namespace, checkout: Path, case: str, direct
             await asyncio.sleep(WAKEFUL_S)
             idle_used_s, idle_s = await _used(pids, asyncio.sleep(options.idle))
             await fleet.check()
-            after = await _sessions(broker)
+            after = await sessions_of(broker)
     share = options.devices / options.workers  # under load, the worker with the condition keeps fewer
     if sum(after) < options.devices or after[0] > 1.5 * share or min(after[1:]) < share / 2:
         raise SweepError(f"the sessions have not spread: the workers have {after}")

@@ -16,6 +16,7 @@ from bench.common.process import free_ports
 from cluster.config import TlsFiles
 
 START_S = 60.0
+COMMAND_S = 300.0
 HEARTBEAT_S = 0.35
 """Kittiwake's status shows a process's counters within this time."""
 KITTIWAKE = (sys.executable, "-m", "actors.cli")
@@ -129,11 +130,7 @@ async def own_broker(
 
     async def status() -> dict[str, Any]:
         await asyncio.sleep(HEARTBEAT_S)
-        # The checkout's own command asks, because another version's coordinator may not understand this one.
-        words = [*KITTIWAKE, "status", "--json", "--config", str(Path(directory, "config.yaml"))]
-        done = await asyncio.to_thread(
-            lambda: subprocess.run(words, capture_output=True, text=True, **inside(checkout))
-        )
+        done = await run_command(checkout, directory, "status", "--json")
         if not done.stdout:
             raise RuntimeError(f"the broker of {checkout} has no status: {done.stderr}")
         return dict(json.loads(done.stdout))
@@ -146,6 +143,32 @@ async def own_broker(
     async with command_process(command, directory, checkout, **sections) as (process, _):
         pids = (await slices()).pids if command == "up" else [process.pid]
         yield RunningBroker(port, pids, process.pid, slices, status)
+
+
+async def sessions_of(broker: RunningBroker) -> list[int]:
+    """Return the number of durable sessions at each of Kittiwake's connection points."""
+    assert broker.status is not None, "it is Kittiwake"
+    members = sorted((await broker.status())["members"], key=lambda row: row["slot"])
+    return [row["counters"]["durable_sessions"] for row in members if row["layer"] == "connection_point"]
+
+
+async def run_command(checkout: Path, directory: str, *words: str) -> subprocess.CompletedProcess[str]:
+    """Run a `kittiwake` command on the broker in a directory. Raises subprocess.TimeoutExpired.
+
+    It is the checkout's own command, because another version's coordinator may not understand this one.
+    """
+    command = [*kittiwake_of(checkout), *words, "--config", str(Path(directory, "config.yaml"))]
+    return await asyncio.to_thread(
+        lambda: subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_S, **inside(checkout))
+    )
+
+
+def kittiwake_of(checkout: Path | None) -> tuple[str, ...]:
+    """Return a checkout's `kittiwake` command. Another checkout runs in its own `.venv` if it has one."""
+    if checkout is None or checkout.resolve() == THIS_CHECKOUT:
+        return KITTIWAKE
+    python = checkout.resolve() / ".venv/bin/python"
+    return (str(python), *KITTIWAKE[1:]) if python.exists() else KITTIWAKE
 
 
 def is_checkout(folder: Path) -> bool:
@@ -175,7 +198,7 @@ async def command_process(
     free = {"client_port": {"port": 0}, "mqtt": {"port": 0}, "metrics": {"port": 0}}
     path, log = Path(directory, "config.yaml"), Path(directory, "stderr")
     path.write_text(json.dumps({"data_directory": directory, **free, **sections}))
-    words = [*KITTIWAKE, command, "--config", str(path)]
+    words = [*kittiwake_of(checkout), command, "--config", str(path)]
     place = {} if checkout is None else inside(checkout)
     with log.open("ab") as errors, subprocess.Popen(words, stdout=subprocess.PIPE, stderr=errors, **place) as process:
         try:

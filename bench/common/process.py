@@ -98,6 +98,19 @@ def rss_mb(pid: int) -> float:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * _PAGE / 1e6
 
 
+def status_mb(pid: int, field: str) -> float:
+    """Return a size from a process's status, such as `VmHWM`. Raises OSError if the process has exited."""
+    _, is_found, rest = Path(f"/proc/{pid}/status").read_text().partition(f"\n{field}:")
+    if not is_found:
+        raise ProcessLookupError(f"process {pid} is a zombie")
+    return int(rest.split()[0]) * 1024 / 1e6
+
+
+def reset_peak_memory(pid: int) -> None:
+    """Lower a process's `VmHWM` to its resident memory."""
+    Path(f"/proc/{pid}/clear_refs").write_text("5")
+
+
 def pss_mb(pid: int) -> float:
     """Return a process's resident memory, with each shared page divided among the processes that map it."""
     return int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("\nPss:")[2].split()[0]) * 1024 / 1e6

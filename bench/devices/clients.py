@@ -6,6 +6,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
+from cluster.mqtt.fields import write_variable
+
 TOPIC = "devices"
 CONNECT, CONNACK, PUBLISH, PUBACK, SUBSCRIBE, SUBACK = 0x10, 0x20, 0x30, 0x40, 0x82, 0x90
 DUPLICATE = 0x08
@@ -68,9 +70,8 @@ class DeviceClient(asyncio.Protocol, ABC):
 
 
 def mqtt_packet(kind: int, body: bytes) -> bytes:
-    """Return an MQTT packet of less than 16 kB."""
     size = len(body)
-    return bytes((kind, size) if size < 128 else (kind, size & 127 | 128, size >> 7)) + body
+    return (bytes((kind, size)) if size < 128 else bytes([kind]) + write_variable(size)) + body
 
 
 def mqtt_text(value: str) -> bytes:

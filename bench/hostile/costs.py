@@ -16,6 +16,7 @@ import gc
 import json
 import logging
 import multiprocessing as mp
+import os
 import re
 import resource
 import socket
@@ -38,7 +39,7 @@ from actors.services.web.console.key import new_key
 from actors.services.web.site import Site
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
-from bench.common.process import free_ports, run
+from bench.common.process import free_ports, reset_peak_memory, run, status_mb
 from bench.hostile.costly_requests import ROLES, Case, broker_cases, ngsi_cases, web_cases
 from cluster.config import Config, config_from
 from cluster.users.secrets import stored_secret
@@ -53,10 +54,6 @@ QUIET_TICKS: Final = 8
 """A server has finished a request after this many ticks in a row without work."""
 WAIT_LIMIT_S: Final = 10.0
 """How long a reply may take, and how long a server that stays busy is measured."""
-
-
-def _status_mb(field: str) -> float:
-    return int(Path("/proc/self/status").read_text().partition(f"{field}:")[2].split()[0]) * 1024 / 1e6
 
 
 class Meter:
@@ -78,11 +75,11 @@ class Meter:
         self._quiet, deadline_s = 0, time.monotonic() + WAIT_LIMIT_S
         while self._quiet < QUIET_TICKS and time.monotonic() < deadline_s:
             await asyncio.sleep(TICK_S)
-        cost = 1000 * self._longest_s, _status_mb("VmHWM") - self._base_mb
+        cost = 1000 * self._longest_s, status_mb(os.getpid(), "VmHWM") - self._base_mb
         # Memory that the allocator has kept would hide the next request's growth.
         getattr(ctypes.CDLL(None), "malloc_trim", int)(0)
-        Path("/proc/self/clear_refs").write_text("5")  # resets the peak
-        self._longest_s, self._last_s, self._base_mb = 0.0, time.thread_time(), _status_mb("VmRSS")
+        reset_peak_memory(os.getpid())
+        self._longest_s, self._last_s, self._base_mb = 0.0, time.thread_time(), status_mb(os.getpid(), "VmRSS")
         return cost
 
 
@@ -97,7 +94,7 @@ async def _serve(name: str, config: Config, pipe: Connection) -> None:
             site = Site(config, partial(local_client, config, user="web", password="web"))
             listener = socket.create_server(("127.0.0.1", config.web.port or 0))
             await stack.enter_async_context(web.serving(site, listener))
-        cap = round((_status_mb("VmData") + CAP_MB) * 1e6)
+        cap = round((status_mb(os.getpid(), "VmData") + CAP_MB) * 1e6)
         resource.setrlimit(resource.RLIMIT_DATA, (cap, cap))
         gc.freeze()
         meter = Meter()

@@ -23,7 +23,7 @@ class Device(Client):
     """A persistent MQTT 3.1.1 session with a will. Its readings are numbered from 0."""
 
     def __init__(self, fleet: Fleet, index: int, qos: int, window: int) -> None:
-        super().__init__(fleet, f"device-{index}")
+        super().__init__(fleet, f"{fleet.name}-{index}")
         self.fleet, self.index, self.qos, self.window = fleet, index, qos, window
         self.is_light = index >= fleet.case.devices
         self.keep_alive_s = 10 if self.is_light else 60
@@ -33,7 +33,7 @@ class Device(Client):
         """The number of readings that were due before the current open loop, or for a light device until now."""
         self.interrupted: list[range] = []
         """The readings that were unacknowledged at each disconnect."""
-        self._topic = mqtt_text(f"devices/{self.name}")
+        self._topic = mqtt_text(f"{fleet.name}s/{self.name}")
 
     def login(self) -> bytes:
         return self.connect_packet(WILL_WITH_QOS_1, will=mqtt_text(f"wills/{self.name}") + mqtt_text("gone"))
@@ -93,15 +93,20 @@ class Device(Client):
 
 
 class Fleet(Network):
-    """All devices. The busy ones are idle, in a closed loop or in an open loop. The light ones follow a schedule."""
+    """All devices. The busy ones are idle, in a closed loop or in an open loop. The light ones follow a schedule.
 
-    def __init__(self, address: Address, case: Case) -> None:
+    Args:
+        name: The devices are `NAME-0` and so on, and publish below `NAMEs/`.
+        busy: The class of the busy devices.
+    """
+
+    def __init__(self, address: Address, case: Case, name: str = "device", busy: type[Device] = Device) -> None:
         super().__init__(address)
-        self.case = case
+        self.case, self.name = case, name
         self.sent = self.acknowledged = self.misordered_acks = 0
         self.is_closed_loop = False
         self.began = self.device_rate = 0.0
-        self._busy = [Device(self, i, case.qos, case.window if case.qos else BATCH) for i in range(case.devices)]
+        self._busy = [busy(self, i, case.qos, case.window if case.qos else BATCH) for i in range(case.devices)]
         self._light = [Device(self, case.devices + i, 1, CLOSED_LOOP_WINDOW) for i in range(LIGHT_DEVICES)]
         self._all = self._busy + self._light
         self._unconnected = self._all[::-1]

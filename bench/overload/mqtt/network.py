@@ -1,7 +1,10 @@
 """Non-blocking MQTT connections on one epoll set, in a process that serves calls from the benchmark."""
 
+import asyncio
+import contextlib
 import heapq
 import itertools
+import math
 import resource
 import select
 import socket
@@ -18,6 +21,7 @@ PING, PINGRESP, DISCONNECT = b"\xc0\0", 0xD0, 0xE0
 CLEAN, WILL_WITH_QOS_1, USER_AND_PASSWORD = 0x02, 0x0C, 0xC0
 """Flags of a CONNECT."""
 RECONNECT_S = 1.0
+LOGINS_S = 90.0
 EVENTS_PER_TURN = 64
 """A small number, so that timers run on time while all sockets are ready."""
 
@@ -49,16 +53,23 @@ class Network:
         """Run until the pipe delivers None. Any other message is a method's name and arguments, and gets a reply."""
         self.epoll.register(pipe.fileno(), select.EPOLLIN)
         while True:
-            events = self.epoll.poll(max(self._timers[0][0] - time.monotonic(), 0), EVENTS_PER_TURN)
-            self.now = time.monotonic()
-            for descriptor, mask in events:
-                if client := self.clients.get(descriptor):
-                    client.on_event(mask)
-                elif descriptor == pipe.fileno():
-                    if (request := pipe.recv()) is None:
-                        return
-                    pipe.send(getattr(self, request[0])(*request[1:]))
-            self.run_timers()
+            if pipe.fileno() in self.turn():
+                if (request := pipe.recv()) is None:
+                    return
+                pipe.send(getattr(self, request[0])(*request[1:]))
+
+    def turn(self, longest_wait_s: float = math.inf) -> list[int]:
+        """Wait for events, serve the clients and the timers, and return the other descriptors that are ready."""
+        wait_s = min(max(self._timers[0][0] - time.monotonic(), 0), longest_wait_s)
+        events, others = self.epoll.poll(wait_s, EVENTS_PER_TURN), []
+        self.now = time.monotonic()
+        for descriptor, mask in events:
+            if client := self.clients.get(descriptor):
+                client.on_event(mask)
+            else:
+                others.append(descriptor)
+        self.run_timers()
+        return others
 
     def run_timers(self) -> None:
         while self._timers[0][0] <= self.now:
@@ -71,11 +82,31 @@ class Network:
                 client.send(PING)
 
 
-def serve(kind: Callable[..., Network], *arguments: Any, pipe: Any) -> None:
-    """The entry point of a load generator's process."""
+def raise_file_limit() -> None:
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
+
+
+def serve(kind: Callable[..., Network], *arguments: Any, pipe: Any) -> None:
+    """The entry point of a load generator's process."""
+    raise_file_limit()
     kind(*arguments).serve(pipe)
+
+
+async def start(workers: Workers, name: str, kind: Callable[..., Network], *arguments: Any) -> None:
+    """Run a `Network` in a named process, and wait until its `is_ready` returns true. Raises TimeoutError."""
+    workers.start(name, serve, kind, *arguments)
+    async with asyncio.timeout(LOGINS_S):
+        while not await call(workers, name, "is_ready"):
+            await asyncio.sleep(0.1)
+
+
+async def stop(workers: Workers) -> None:
+    """End all processes that `start` has started."""
+    for name in workers.pids:
+        with contextlib.suppress(OSError):  # the process has failed
+            workers.send(name, None)
+    await asyncio.to_thread(workers.close)
 
 
 async def call(workers: Workers, name: str, method: str, *arguments: Any) -> Any:
@@ -88,7 +119,8 @@ class BufferedSocket:
     """A non-blocking socket whose `sendall` keeps what the kernel does not accept."""
 
     def __init__(self, network: Network, send_buffer_bytes: int | None, source_host: str | None = None) -> None:
-        self.tcp, self._epoll, self.unsent = socket.socket(), network.epoll, b""
+        self.tcp, self._epoll = socket.socket(), network.epoll
+        self.unsent: bytes | memoryview = b""
         self.tcp.setblocking(False)
         self.tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if send_buffer_bytes:
@@ -101,9 +133,9 @@ class BufferedSocket:
 
     def sendall(self, data: bytes) -> None:
         if self.unsent:
-            self.unsent += data
+            self.unsent = b"".join((self.unsent, data))
         elif rest := self._send(data):
-            self.unsent = rest
+            self.unsent = memoryview(rest)  # so that sending a part does not copy the remainder
             self._epoll.modify(self.tcp, select.EPOLLIN | select.EPOLLOUT)
 
     def flush(self) -> None:
@@ -111,13 +143,23 @@ class BufferedSocket:
         if not self.unsent:
             self._epoll.modify(self.tcp, select.EPOLLIN)
 
-    def _send(self, data: bytes) -> bytes:
+    def _send(self, data: bytes | memoryview) -> bytes | memoryview:
         try:
             return data[self.tcp.send(data) :]
         except BlockingIOError:
             return data
         except OSError:
             return b""  # the next read reports the failure
+
+
+def _long_length(data: bytes, at: int) -> tuple[int, int]:
+    """Return a packet's remaining length and the offset of its body, which is beyond `data` if the length is cut."""
+    size = 0
+    for position, byte in enumerate(data[at : at + 4]):
+        size |= (byte & 127) << 7 * position
+        if byte < 128:
+            return size, at + position + 1
+    return size, len(data) + 1
 
 
 class Client:
@@ -185,10 +227,10 @@ class Client:
         while end - at >= 2:
             kind, size, begin = data[at], data[at + 1], at + 2
             if size & 128:
-                if begin == end:
-                    break
-                size, begin = size & 127 | data[begin] << 7, begin + 1
+                size, begin = _long_length(data, at + 1)
             if end < begin + size:
+                if self.take_incomplete(kind, data, begin, begin + size):
+                    at = end
                 break
             at = begin + size
             if kind != CONNACK:
@@ -203,6 +245,10 @@ class Client:
 
     def on_packet(self, kind: int, data: bytes, begin: int, end: int) -> None:
         """Handle a packet whose body is `data[begin:end]`."""
+
+    def take_incomplete(self, kind: int, data: bytes, begin: int, end: int) -> bool:
+        """Return whether the subclass reads the rest of a packet that ends beyond `data`. Otherwise, it is buffered."""
+        return False
 
     def on_disconnected(self) -> None:
         self.network.later(RECONNECT_S, self.connect)

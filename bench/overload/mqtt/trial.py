@@ -22,10 +22,9 @@ from bench.overload.mqtt import extras, watch
 from bench.overload.mqtt.case import CONDITIONS, SILENT_S, Case
 from bench.overload.mqtt.fleet import Fleet
 from bench.overload.mqtt.ledger import Curve, Sent, audit, worst_lag_s
-from bench.overload.mqtt.network import Address, call, serve
+from bench.overload.mqtt.network import Address, call, start, stop
 from bench.overload.mqtt.subscribers import Observations, Subscribers, Timings
 
-LOGINS_S = 90.0
 QUIET_S, STUCK_S = 10.0, 60.0
 """The drain ends after this long without progress: the first if everything is acknowledged, otherwise the second."""
 IDLE_QUEUE = 100_000
@@ -67,10 +66,7 @@ class Trial:
         self._counts: dict[str, int] = {}
 
     async def close(self) -> None:
-        for name in self._workers.pids:
-            with contextlib.suppress(OSError):  # the process has failed
-                self._workers.send(name, None)
-        await asyncio.to_thread(self._workers.close)
+        await stop(self._workers)
 
     async def run(self, directory: str, checkout: Path) -> dict[str, Any]:
         case, log = self._case, Path(directory, "stderr")
@@ -156,10 +152,7 @@ class Trial:
             return await call(self._workers, name, method, *arguments)
 
     async def _start(self, name: str, kind: type) -> None:
-        self._workers.start(name, serve, kind, self._address, self._case)
-        async with asyncio.timeout(LOGINS_S):
-            while not await self._call(name, "is_ready"):
-                await asyncio.sleep(0.1)
+        await start(self._workers, name, kind, self._address, self._case)
 
     async def _calibrate(self) -> float:
         """Return the acknowledged rate in a closed loop, whose first third warms up."""

@@ -2,11 +2,10 @@
 
 import asyncio
 import contextlib
-import subprocess
 from pathlib import Path
 from typing import Any
 
-from bench.common.brokers import KITTIWAKE, RunningBroker, inside
+from bench.common.brokers import RunningBroker, run_command
 from bench.common.process import is_actor, process_tree, rss_mb
 from bench.overload.command import GROWTH, GROWTH_MB
 
@@ -58,6 +57,5 @@ async def ensure_growth(broker: RunningBroker, directory: str, checkout: Path, s
     """Add a worker unless the cluster grows by itself, and return the cause of the growth."""
     if (await verdict(broker, min(OWN_GROWTH_S, seconds / 3))).get("processes", 1) > 1:
         return "automatic"
-    words = [*KITTIWAKE, "scale", "workers=2", "--config", str(Path(directory, "config.yaml"))]
-    done = await asyncio.to_thread(lambda: subprocess.run(words, capture_output=True, text=True, **inside(checkout)))
+    done = await run_command(checkout, directory, "scale", "workers=2")
     return f"kittiwake scale failed: {done.stderr.strip()}" if done.returncode else "kittiwake scale"
