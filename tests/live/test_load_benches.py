@@ -109,3 +109,11 @@ def test_what_writing_costs_a_running_exit_point_is_measured() -> None:
     assert (figures["rows"], figures["lost"], figures["doubled"]) == (250 + 500 + 200, 0, 0)
     assert 0 < figures["stored_ack_ms"]["p50"] <= figures["stored_ack_ms"]["p99"] <= figures["stored_ack_ms"]["max"]
     assert set(figures["exit_point_cpu_share"]) == {"off", "on"}
+
+
+@pytest.mark.slow
+def test_a_file_reaches_all_sessions_across_a_scale_in() -> None:
+    results = json.loads(printed([sys.executable, "-m", "bench.stress", "file-scale-in", "--small", "--json"]))
+    [outcome] = results["cases"]["file-scale-in"]["kittiwake"]
+    assert outcome["failure"] is None
+    assert outcome["results"]["sessions to move"] > 0
