@@ -171,6 +171,10 @@ class UnsettledQueue:
             self._usage.add(-size)
             self.settled.add_range(positions.start, positions.stop - 1)
             removed.append(positions)
+            if self._fresh and self._fresh[0][0].position == positions.start and not self.unstored:
+                del self._fresh[0][: len(positions)]
+                if not self._fresh[0]:
+                    del self._fresh[0]
         return removed
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
