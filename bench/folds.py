@@ -38,7 +38,7 @@ from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.common.process import cpu_s_per_call
 from cluster.config import FoldingSettings
-from cluster.connection_point.durable.entries import StoredNotification
+from cluster.connection_point.durable.formats import StoredNotification
 from cluster.connection_point.journal import Append, SaveRule
 from cluster.rules.parser import parse_rule
 from cluster.rules.records import RuleRecorder

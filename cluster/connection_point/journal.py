@@ -106,8 +106,21 @@ class SaveListening(NamedTuple):
     until_us: int
 
 
+class SaveBlock(NamedTuple):
+    """Insert or replace a block of the message store, which holds the messages from number `first` on."""
+
+    first: int
+    messages: bytes
+
+
+class RemoveBlock(NamedTuple):
+    """Delete a block of the message store. It is never saved again."""
+
+    first: int
+
+
 class Append(NamedTuple):
-    """Append a segment of encoded notifications, with the positions from `first` to `last`."""
+    """Append a segment to a session's queue. It refers to a message for each position from `first` to `last`."""
 
     session: int
     first: int
@@ -214,12 +227,14 @@ OfSession = (
     | DiscardAside
 )
 OfRetained = SaveRetained | RemoveRetained | SaveWithdrawal | RemoveWithdrawal
-Write = OfSession | OfRetained | SaveWatermarks | RemovePublisher | SaveListening | SaveBirth | DeadLetter
+OfBlock = SaveBlock | RemoveBlock
+Write = OfSession | OfBlock | OfRetained | SaveWatermarks | RemovePublisher | SaveListening | SaveBirth | DeadLetter
 
 UNGATED: frozenset[type] = frozenset({
     # Queues, rule state and watermarks change with every delivery. The publication's acknowledgement and the
     # notification wait for them. A request that changes such state calls `close_gate`.
     SaveSession, SaveDeliveries, Append, Discard, DiscardAside, SaveRule, SaveMarks, SaveWatermarks, DeadLetter,
+    SaveBlock, RemoveBlock,
     # The publisher's acknowledgement waits for these. Live delivery does too, but not on a full disk.
     SaveRetained, RemoveRetained, SaveWithdrawal,
     # Undoing these restores a record that is no longer needed, or delays a timer.
@@ -239,7 +254,7 @@ class SavedSession(NamedTuple):
     """The encoded delivery counts; empty if they were never saved."""
     subscriptions: list[SaveSubscription]
     segments: list[tuple[int, int, bytes]]
-    """(first position, last position, encoded notifications), in ascending order."""
+    """(first position, last position, encoded segment), in ascending order."""
     marks: list[tuple[str, int, int]] = []  # noqa: RUF012
     """A migrated session's last received sequence per publisher, as (publisher, instance, sequence)."""
     rule_states: dict[int, list[tuple[bytes, int, bytes]]] = {}  # noqa: RUF012
@@ -259,6 +274,8 @@ class Recovered(NamedTuple):
     """When the connection point last recorded that it was alive, in microseconds since 1970; 0 if never."""
     births: list[SaveBirth] = []  # noqa: RUF012
     """The declarations of Sparkplug birth messages, ordered by key."""
+    blocks: list[SaveBlock] = []  # noqa: RUF012
+    """The blocks of the message store, in ascending order."""
 
 
 class Journalled(Protocol):
@@ -293,6 +310,8 @@ class Journal:
         """The batch until which the output gate is closed, or 0 if it is open."""
         self.gated: dict[int, int] = {}
         """By session number: the batch until which the frames for that session's client wait."""
+        self.gather_last: Callable[[], list[Write]] = list
+        """Returns the writes that depend on all others in a batch, which are those of the message store."""
         self._writes: list[Write] = []
         self._changed: dict[Journalled, None] = {}  # an ordered set
         self._deferred: dict[Journalled, None] = {}  # the changes that can wait
@@ -412,6 +431,7 @@ class Journal:
             more, receipt = one.gather()
             writes += more
             batch.receipts.append((one, receipt))
+        writes += self.gather_last()
         self._issued += 1
         self._batches.append((self._issued, batch))
         return Store(self._issued, tuple(writes))

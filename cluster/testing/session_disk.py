@@ -18,12 +18,14 @@ from cluster.connection_point.journal import (
     ForgetMarks,
     OfSession,
     Recovered,
+    RemoveBlock,
     RemovePublisher,
     RemoveRetained,
     RemoveRule,
     RemoveSubscription,
     RemoveWithdrawal,
     SaveBirth,
+    SaveBlock,
     SaveDeliveries,
     SavedSession,
     SaveListening,
@@ -57,6 +59,7 @@ class SessionDisk:
     def __init__(self) -> None:
         self.dead_letters: list[bytes] = []
         self._sessions: dict[int, _Rows] = {}
+        self._blocks: dict[int, SaveBlock] = {}
         self._took: dict[tuple[str, int], int] = {}  # the watermarks: a sequence for each (publisher, instance)
         self._retained: dict[tuple[str, int, int], SaveRetained] = {}
         self._withdrawals: dict[SaveWithdrawal, None] = {}  # an ordered set, oldest first
@@ -94,6 +97,10 @@ class SessionDisk:
         match write:
             case DeadLetter(line):
                 self.dead_letters.append(line)
+            case SaveBlock(first):
+                self._blocks[first] = write
+            case RemoveBlock(first):
+                self._blocks.pop(first, None)
             case SaveWatermarks(sequences):
                 self._took.update(sequences)
             case RemovePublisher(publisher, instance):
@@ -169,6 +176,5 @@ class SessionDisk:
         ]
         watermarks = [(*key, sequence) for key, sequence in self._took.items()]
         births = sorted(one for one in self._births.values() if one.record)
-        return Recovered(
-            sessions, watermarks, list(self._retained.values()), list(self._withdrawals), self._listening_us, births
-        )
+        retained, blocks = list(self._retained.values()), sorted(self._blocks.values())
+        return Recovered(sessions, watermarks, retained, list(self._withdrawals), self._listening_us, births, blocks)

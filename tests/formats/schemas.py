@@ -39,7 +39,7 @@ from actors.services.web.history import index
 from actors.services.web.push.records import Phone, PushedAlarm
 from autoscaler.controller import Memory
 from autoscaler.inputs import recording
-from cluster.connection_point.durable.entries import StoredNotification
+from cluster.connection_point.durable.formats import StoredNotification
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.migration.divisions import DivisionCut
 from cluster.connection_point.notes import OlderValues, ParcelNote, WillNote

@@ -282,7 +282,7 @@ def test_bytes_and_all_sessions_together_are_bounded() -> None:
     home.session.push(chunk(1, 9))
     assert (other.unsettled, home.session.unsettled) == (3, 2)
     other.end()
-    assert home.room.bytes == home.session.held_bytes
+    assert home.room.messages.bytes == home.session.held_bytes
 
 
 def test_block_is_not_dropped_while_connected_and_not_admitted() -> None:

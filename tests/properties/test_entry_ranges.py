@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cluster.config import Flow
 from cluster.connection_point.durable import delivery_progress, entry_ranges, moving
-from cluster.connection_point.durable.entries import OwedNotification
+from cluster.connection_point.durable.entries import Entries, HeldMessage, OwedNotification, ordinary_envelope
 from cluster.connection_point.durable.entry_ranges import EntryRanges
 from cluster.connection_point.journal import SaveSession
 from cluster.connection_point.queue.guard import Guard
@@ -25,16 +25,25 @@ def test_ranges_behave_like_a_sorted_dictionary(seed, monkeypatch):
         first = rng.choice([rng.randint(1, 60), max(model, default=0) + 1, min(model, default=1)])
         positions = range(first, first + rng.randint(1, 10))
         if model.keys().isdisjoint(positions) and rng.random() < 0.8:
-            added = [OwedNotification(position, ("p", 1, 1), position, b"", b"") for position in positions]
+            messages = [HeldMessage(("p", 1, 1), at, b"", rng.randint(1, 50), at) for at in positions]
+            added = [OwedNotification(one.number, one, ordinary_envelope(b"")) for one in messages]
             model |= zip(positions, added, strict=True)
-            ranges.add(added)
+            ranges.add(first, Entries.copied(added))
         else:
             removed = ranges.remove(first, positions[-1])
-            assert [one for part in removed for one in part] == [model.pop(at) for at in positions if at in model]
-            assert all(part[-1].position - part[0].position + 1 == len(part) for part in removed)
+            expected = [model.pop(at) for at in positions if at in model]
+            assert [pair for start, part in removed for pair in enumerate(part.messages, start)] == [
+                (one.position, one.message) for one in expected
+            ]
+            assert sum(part.size for _, part in removed) == sum(one.size for one in expected)
+        low, high = sorted(rng.randint(0, 70) for _ in range(2))
+        sizes = [one.size for at, one in model.items() if low <= at <= high]
+        assert ranges.fit(low, high, len(sizes), sum(sizes))
+        assert not (sizes and ranges.fit(low, high, len(sizes) - 1, sum(sizes)))
+        assert not (sizes and ranges.fit(low, high, len(sizes), sum(sizes) - 1))
         assert (list(ranges), list(reversed(ranges))) == (sorted(model), sorted(model, reverse=True))
         assert (len(ranges), ranges.oldest) == (len(model), model.get(min(model, default=0)))
-        assert all(0 < len(part) <= longest for part in ranges._ranges)
+        assert all(0 < len(part.messages) <= longest for part in ranges._ranges)
         for at in range(first - 2, first + 12):
             assert (at in ranges, ranges.get(at)) == (at in model, model.get(at))
             found = ranges.slice(at, 3)

@@ -9,8 +9,8 @@ from unittest.mock import patch
 from cluster.connection_point.delivery.initial_delivery import InitialDelivery
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable import moving
+from cluster.connection_point.durable.batches import NotifyBatch
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
-from cluster.connection_point.durable.entries import NotifyBatch
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.durable.state import SavedState

@@ -47,7 +47,7 @@ from actors.broker.storage.session_tables import (
     TableChanges,
     recover,
 )
-from cluster.connection_point.durable.entries import decode_entries
+from cluster.connection_point.durable.formats import decode_entries
 from cluster.connection_point.durable.state import decode_deliveries, decode_state
 from cluster.connection_point.journal import Recovered, RemovePublisher, Write
 from cluster.helpers.files import exists

@@ -20,7 +20,11 @@ duplicate without the flag, and receives at most one window of duplicates.
 
 Each file uses only those above it:
 
-    entries            a notification's representation in the queue, on disk and in a frame
+    entries            a notification's shared message and its envelope
+    formats            their stored forms
+    batches            notifications in a frame
+    message_store      holds and stores each message once, for all sessions
+    usage              what the sessions hold of their shared limit
     entry_ranges       notifications as ranges of consecutive positions
     queue              the unsettled notifications, and the settled positions
     delivery_progress  the send order, the notifications in flight, and delivery counts
@@ -31,6 +35,6 @@ Each file uses only those above it:
     unread             moves notifications between the queue and the paused queue
     state              the serialised session state
     session            `DurableSession`, which owns the parts above
-    restoring          rebuilds a session from disk
+    restoring          rebuilds the sessions from disk
     moving             exports a session, and imports it at another home
 """

@@ -24,10 +24,10 @@ from itertools import filterfalse, islice, repeat
 from operator import attrgetter
 
 import msgspec
-from msgspec.structs import replace
 
 from cluster.config import Durable, Flow
-from cluster.connection_point.durable.entries import NotifyBatch, OwedNotification
+from cluster.connection_point.durable.batches import NotifyBatch
+from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.queue.guard import Guard, fingerprint
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST
@@ -44,7 +44,7 @@ SPARED_MAX = 1024
 RUN_MAX = 128
 """The most notifications that `take` examines at once, because it may be able to use only the first."""
 
-_size, _facts = attrgetter("size"), attrgetter("facts")
+_facts = attrgetter("envelope.facts")
 
 
 class Retry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -211,19 +211,21 @@ class DeliveryProgress:
 
     def next_to_send(self) -> OwedNotification | None:
         while self.ready:
-            if found := self._queue.entries.slice(self.ready[0], 1):
-                return found[0]
+            if found := self._queue.entries.get(self.ready[0]):
+                return found
             self.ready.popleft()
         return None
 
-    def writable_ready(self) -> deque[int]:
-        """Return `ready` for adding positions. While it is empty, it may be the NO_DEQUE that all sessions share."""
-        self.ready = self.ready or deque()
-        return self.ready
+    def schedule(self, positions: Iterable[int]) -> None:
+        """Append positions to the send order. Without a connection there is none, and `attach` creates it."""
+        if self.window:
+            self.ready = self.ready or deque()  # an empty one may be the NO_DEQUE that all sessions share
+            self.ready += positions
 
     def insert(self, positions: Iterable[int]) -> None:
         """Merge positions into the send order."""
-        self.ready = deque(sorted([*self.ready, *positions]))
+        if self.window:
+            self.ready = deque(sorted([*self.ready, *positions]))
 
     def take(self, end: int, guard: Guard | None, withheld: list[OwedNotification]) -> list[NotifyBatch]:
         """Return the notifications that may be sent now, one batch per frame, and mark them as in flight.
@@ -260,18 +262,19 @@ class DeliveryProgress:
                     withheld.append(run[0])
                     ready.popleft()
                     continue
-                run = [replace(run[0], payload=part)]
-                run[0].measure()
+                run = [run[0].with_payload(part)]
             if self._skipped or withheld:
                 if (slots := self._slots_for(position) - len(withheld)) <= 0:
                     break
                 del run[slots:]
+            sizes = [one.message.size + one.envelope.size for one in run]
             # A rule's results and publications need different kinds of frame.
-            cost, is_result = run[0].size, run[0].facts is not None
-            if entries and (size + cost > self._frame_bytes or is_result != (entries[0].facts is not None)):
+            if entries and (
+                size + sizes[0] > self._frame_bytes or (run[0].facts is None) != (entries[0].facts is None)
+            ):
                 out.append(self._batch(entries))
                 entries, size = [], 0
-            cost = sum(map(_size, run))
+            cost = sum(sizes)
             if len(run) > 1 and (
                 size + cost > self._frame_bytes
                 or self._used_bytes + cost > self.flow.flight_bytes
@@ -282,9 +285,10 @@ class DeliveryProgress:
                 or any(map(_facts, run))
             ):
                 del run[self._sendable(run, guard, self._frame_bytes - size) :]
-                cost = sum(map(_size, run))
-            for entry in run:
-                flight[position := ready.popleft()] = entry.size
+                del sizes[len(run) :]
+                cost = sum(sizes)
+            for one in sizes:
+                flight[position := ready.popleft()] = one
             self._used += len(run)
             self._used_bytes += cost
             if position > self.sent:
@@ -470,7 +474,8 @@ class DeliveryProgress:
         if freed.skipped:
             self._skipped = list(filterfalse(set(freed.skipped).__contains__, self._skipped)) or NO_LIST
         if freed.refused:
-            self.writable_ready().extendleft(sorted(freed.refused, reverse=True))
+            self.ready = self.ready or deque()
+            self.ready.extendleft(sorted(freed.refused, reverse=True))
 
 
 def _admits(guard: Guard, entry: OwedNotification) -> bool:
@@ -482,6 +487,9 @@ def _admits(guard: Guard, entry: OwedNotification) -> bool:
     publisher, _, accepted_us = entry.run
     if entry.facts is None:
         return guard.admits(accepted_us, entry.payload)
-    if entry.told_under == fingerprint(guard.permission.receives) or entry.facts.what in ("restarted", "ended"):
+    if entry.envelope.told_under == fingerprint(guard.permission.receives) or entry.facts.what in (
+        "restarted",
+        "ended",
+    ):
         return True
     return bool(publisher) and guard.permission.admits(entry.payload)

@@ -1,127 +1,132 @@
-"""The representations of a durable session's notification: in the queue, on disk, and in a Notify frame."""
+"""What a durable queue holds for each notification: a shared message, and an envelope with the rest."""
 
+from collections.abc import Sequence
+from functools import lru_cache
 from operator import attrgetter
 
 import msgspec
 
-from cluster.wire import columns
-from cluster.wire.frames import DELAYED, GIVEN, REDELIVERED, SUSPECT, Facts, Notify
+from cluster.wire.frames import Facts
 
-ENTRY_BYTES = 64
-"""The approximate bytes per queued notification besides its payload and numbers. A rule's result counts twice."""
+MESSAGE_BYTES = 48
+"""What a message counts as against the limits, besides its payload."""
+REFERENCE_BYTES = 16
+"""What a notification counts as, besides its message and its subscription numbers."""
+RESULT_BYTES = 64
+"""What the details of a rule's result count as."""
 
 RunKey = tuple[str, int, int]
 """A notification's origin: (publisher, instance, time of acceptance in microseconds since 1970)."""
+Content = tuple[RunKey, int, bytes]
+"""All that identifies a message: (origin, the publisher's sequence number, payload)."""
+
+size_of = attrgetter("size")
+content_of = attrgetter("run", "sequence", "payload")
 
 
-class StoredNotification(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The on-disk form of an `OwedNotification`."""
+class HeldMessage(msgspec.Struct, eq=False, gc=False):
+    """A publication in the `MessageStore`. Only the store changes one."""
 
     run: RunKey
     sequence: int
-    numbers: bytes
     payload: bytes
-    given: bool = False
-    again: bool = False
-    """Whether the client may have received the notification before its subscription was paused."""
-    facts: Facts | None = None
-    told_under: bytes = b""
+    size: int
+    number: int
+    holders: int = 0
+    """How many notifications refer to the message."""
+    block: int = 0
+    """The number of the first message in its block; 0 until it is written, and negative once it is freed."""
 
 
-_position, _payload, _numbers, _is_given = map(attrgetter, ("position", "payload", "numbers", "given"))
-_facts, _required_fields = attrgetter("facts"), attrgetter("run", "sequence", "numbers", "payload")
-_encode = msgspec.msgpack.Encoder().encode
-decode_entries = msgspec.msgpack.Decoder(list[StoredNotification]).decode
+class Envelope(msgspec.Struct, frozen=True, gc=False):
+    """The part of a notification that is not its message. Use `envelope_of` to create one."""
 
-
-class OwedNotification(msgspec.Struct, gc=False):
-    """An unacknowledged notification in a durable session's queue."""
-
-    position: int  # in the session's queue; 0 until it is pushed
-    run: RunKey
-    sequence: int
     numbers: bytes  # the matching subscriptions, as a column of uint32
-    payload: bytes
-    given: bool = False
-    """Whether it is a retained message that was queued for a new subscription."""
-    facts: Facts | None = None
+    size: int
+    given: bool
+    """Whether the message is a retained one that was queued for a new subscription."""
+    again: bool
+    """In a paused queue: whether the client may have received the notification before the pause."""
+    facts: Facts | None
     """The details of a rule's result; None for an ordinary notification."""
-    told_under: bytes = b""
+    told_under: bytes
     """For a rule's result, a hash of the user's receive permission at the time when the result was emitted."""
-    size: int = 0
-    """The bytes that the notification counts against the quota. The queue that holds it calls `measure`."""
-    count: int = 0
-    """The running count of notifications appended to the queue, including this one."""
-    end: int = 0
-    """The running total of bytes appended to the queue, including this notification."""
+
+    def narrowed(self, numbers: bytes, *, again: bool = False) -> Envelope:
+        """Return the envelope for some of the matching subscriptions."""
+        return envelope_of(numbers, self.facts, self.told_under, given=self.given, again=again)
+
+
+def envelope_of(
+    numbers: bytes, facts: Facts | None = None, told_under: bytes = b"", *, given: bool = False, again: bool = False
+) -> Envelope:
+    size = REFERENCE_BYTES + len(numbers) + (0 if facts is None else RESULT_BYTES)
+    return Envelope(numbers, size, given, again, facts, told_under)
+
+
+ordinary_envelope = lru_cache(maxsize=256)(envelope_of)
+"""Returns a shared envelope for a live match of these subscription numbers."""
+
+
+class Entries(msgspec.Struct, gc=False):
+    """Notifications that have no positions yet. Many queues can add the same object, and none changes its lists."""
+
+    messages: list[HeldMessage]
+    envelopes: list[Envelope]
+    size: int
+    """The bytes that they count against a session's quota."""
+    envelope_bytes: int
+    """The part of `size` that is not shared with other queues."""
+    encoded: msgspec.Raw | None = None
+    """Their stored form, once the first queue has needed it."""
 
     @classmethod
-    def stored(cls, position: int, one: StoredNotification) -> OwedNotification:
-        """Build a notification from its on-disk form."""
-        return cls(position, one.run, one.sequence, one.numbers, one.payload, one.given, one.facts, one.told_under)
+    def of(cls, messages: list[HeldMessage], envelopes: list[Envelope]) -> Entries:
+        envelope_bytes = sum(map(size_of, envelopes))
+        return cls(messages, envelopes, sum(map(size_of, messages)) + envelope_bytes, envelope_bytes)
 
-    def to_store(self, *, again: bool = False) -> StoredNotification:
-        return StoredNotification(
-            self.run, self.sequence, self.numbers, self.payload, self.given, again, self.facts, self.told_under
-        )
-
-    def measure(self) -> int:
-        """Set and return `size`."""
-        self.size = len(self.payload) + len(self.numbers) + (ENTRY_BYTES if self.facts is None else 2 * ENTRY_BYTES)
-        return self.size
+    @classmethod
+    def copied(cls, notifications: Sequence[OwedNotification]) -> Entries:
+        return cls.of([one.message for one in notifications], [one.envelope for one in notifications])
 
 
-def encode_entries(entries: list[OwedNotification]) -> bytes:
-    """Encode a segment for `decode_entries`. Ordinary notifications leave out the fields that have a default."""
-    is_ordinary = not any(map(_is_given, entries)) and not any(map(_facts, entries))
-    return _encode(list(map(_required_fields if is_ordinary else OwedNotification.to_store, entries)))
+class OwedNotification(msgspec.Struct, frozen=True, gc=False):
+    """A view of the unacknowledged notification at one position. A queue creates it when it is asked."""
 
-
-class NotifyBatch(msgspec.Struct, frozen=True):
-    """The notifications of one Notify frame. Either all of them are rule results or none is."""
-
-    entries: list[OwedNotification]
-    again: list[bool]
-    """For each notification, whether it is flagged as redelivered."""
-    suspects: list[int] = []
-    """The indexes of those that have used half of their `max_deliver` deliveries."""
-    delayed: list[int] = []
-    """The indexes of those that were refused on an earlier connection, and are not due yet."""
-
-    def __len__(self) -> int:
-        return len(self.entries)
+    position: int
+    message: HeldMessage
+    envelope: Envelope
 
     @property
-    def ordinary_range(self) -> range | None:
-        """The positions, if they are consecutive and none is a redelivery, a retained message or a rule's result."""
-        entries = self.entries
-        if entries[0].facts is not None or any(self.again) or any(map(_is_given, entries)):
-            return None
-        positions = range(entries[0].position, entries[-1].position + 1)  # only redeliveries are sent out of order
-        return positions if len(positions) == len(entries) else None
+    def run(self) -> RunKey:
+        return self.message.run
 
-    def columns(self) -> tuple[bytes, bytes]:
-        """Return the joined payloads, and the joined subscription numbers."""
-        return b"".join(map(_payload, self.entries)), b"".join(map(_numbers, self.entries))
+    @property
+    def sequence(self) -> int:
+        return self.message.sequence
 
-    def frame(self) -> Notify:
-        runs: dict[RunKey, int] = {}
-        run = [runs.setdefault(entry.run, len(runs)) for entry in self.entries]
-        flags = [REDELIVERED * again | GIVEN * one.given for again, one in zip(self.again, self.entries, strict=True)]
-        for index in self.suspects:
-            flags[index] |= SUSPECT
-        for index in self.delayed:
-            flags[index] |= DELAYED
-        payload, numbers = self.columns()
-        return Notify(
-            list(runs),
-            columns.pack(columns.UINT32, run),
-            columns.pack(columns.UINT64, [entry.sequence for entry in self.entries]),
-            columns.pack(columns.UINT32, [len(entry.payload) for entry in self.entries]),
-            columns.pack(columns.UINT32, [len(entry.numbers) // 4 for entry in self.entries]),
-            numbers,
-            payload,
-            columns.pack(columns.UINT64, map(_position, self.entries)),
-            bytes(flags),
-            [entry.facts for entry in self.entries if entry.facts is not None],
-        )
+    @property
+    def payload(self) -> bytes:
+        return self.message.payload
+
+    @property
+    def numbers(self) -> bytes:
+        return self.envelope.numbers
+
+    @property
+    def given(self) -> bool:
+        return self.envelope.given
+
+    @property
+    def facts(self) -> Facts | None:
+        return self.envelope.facts
+
+    @property
+    def size(self) -> int:
+        """The bytes that the notification counts against its session's quota."""
+        return self.message.size + self.envelope.size
+
+    def with_payload(self, payload: bytes) -> OwedNotification:
+        """Return a view that has another payload, for sending only."""
+        message = HeldMessage(self.run, self.sequence, payload, len(payload) + MESSAGE_BYTES, self.message.number)
+        return OwedNotification(self.position, message, self.envelope)

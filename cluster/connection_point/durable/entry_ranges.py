@@ -1,26 +1,44 @@
 """Holds a queue's notifications as ranges of consecutive positions.
 
 A client that acknowledges in order has one range, which grows at its end and shrinks at its start. A batch of
-notifications is then added, sent and removed as one slice of a list. Removing from the middle splits a range, and a
+notifications is then added, sent and removed as one slice of two lists. Removing from the middle splits a range, and a
 reservation (`reservations.py`) or a move leaves a gap between two.
 """
 
 from bisect import bisect
 from collections.abc import Iterator
-from itertools import chain
+from itertools import chain, count
 from operator import attrgetter
 
-from cluster.connection_point.durable.entries import OwedNotification
+import msgspec
+
+from cluster.connection_point.durable.entries import Entries, Envelope, HeldMessage, OwedNotification, size_of
 from cluster.helpers.empty import NO_LIST
 
 RANGE_MAX = 1024
-"""The most notifications in one list, which bounds the time to remove its first one or to split it."""
+"""The most notifications in one range, which bounds the time to remove its first one or to split it."""
 
-_position = attrgetter("position")
+_first = attrgetter("first")
 
 
-def _first_position(entries: list[OwedNotification]) -> int:
-    return entries[0].position
+class _Range(msgspec.Struct, gc=False):
+    first: int  # the position of `messages[0]`
+    messages: list[HeldMessage]  # never empty
+    envelopes: list[Envelope]  # as many
+    size: int
+
+    @property
+    def positions(self) -> range:
+        return range(self.first, self.first + len(self.messages))
+
+    def part(self, begin: int, end: int) -> Entries:
+        return Entries.of(self.messages[begin:end], self.envelopes[begin:end])
+
+    def oldest_first(self) -> Iterator[OwedNotification]:
+        return map(OwedNotification, count(self.first), self.messages, self.envelopes)
+
+    def newest_first(self) -> Iterator[OwedNotification]:
+        return reversed(list(self.oldest_first()))
 
 
 class EntryRanges:
@@ -29,80 +47,132 @@ class EntryRanges:
     __slots__ = ("_ranges", "count")
 
     def __init__(self) -> None:
-        self._ranges: list[list[OwedNotification]] = NO_LIST  # none is empty
+        self._ranges: list[_Range] = NO_LIST
         self.count = 0
 
     def __len__(self) -> int:
         return self.count
 
     def __iter__(self) -> Iterator[int]:
-        return map(_position, self.values())
+        return chain.from_iterable(one.positions for one in self._ranges)
 
     def __reversed__(self) -> Iterator[int]:
-        return map(_position, self.newest_first())
+        return chain.from_iterable(reversed(one.positions) for one in reversed(self._ranges))
 
     def __contains__(self, position: int) -> bool:
-        return bool(self.slice(position, 1))
+        return self._range_of(position) is not None
 
     def __getitem__(self, position: int) -> OwedNotification:
         return self.slice(position, 1)[0]
 
     def get(self, position: int) -> OwedNotification | None:
-        found = self.slice(position, 1)
-        return found[0] if found else None
+        if (found := self._range_of(position)) is None:
+            return None
+        at = position - found.first
+        return OwedNotification(position, found.messages[at], found.envelopes[at])
 
     def values(self) -> Iterator[OwedNotification]:
-        return chain.from_iterable(self._ranges)
+        return chain.from_iterable(map(_Range.oldest_first, self._ranges))
 
     def newest_first(self) -> Iterator[OwedNotification]:
-        return chain.from_iterable(map(reversed, reversed(self._ranges)))
+        return chain.from_iterable(map(_Range.newest_first, reversed(self._ranges)))
+
+    @property
+    def first_position(self) -> int | None:
+        return self._ranges[0].first if self._ranges else None
 
     @property
     def oldest(self) -> OwedNotification | None:
-        return self._ranges[0][0] if self._ranges else None
+        return self.get(self._ranges[0].first) if self._ranges else None
 
-    def slice(self, first: int, count: int) -> list[OwedNotification]:
-        """Return up to `count` notifications of one range from position `first` on, or none if `first` is missing."""
-        ranges = self._ranges
-        if not ranges or first < ranges[0][0].position:
+    def slice(self, first: int, most: int) -> list[OwedNotification]:
+        """Return up to `most` notifications of one range from position `first` on, or none if `first` is missing."""
+        if (found := self._range_of(first)) is None:
             return []
-        entries = ranges[bisect(ranges, first, key=_first_position) - 1 if len(ranges) > 1 else 0]
-        begin = first - entries[0].position
-        return entries[begin : begin + count]
+        begin = first - found.first
+        end = begin + most
+        return list(map(OwedNotification, count(first), found.messages[begin:end], found.envelopes[begin:end]))
 
-    def add(self, entries: list[OwedNotification]) -> None:
-        """Add notifications with consecutive positions, none of which is in the queue."""
-        ranges = self._ranges = self._ranges or []
-        first, at = entries[0].position, len(ranges)
-        if at and first < ranges[-1][0].position:
-            at = bisect(ranges, first, key=_first_position)
-        if at and ranges[at - 1][-1].position + 1 == first and len(ranges[at - 1]) + len(entries) <= RANGE_MAX:
-            ranges[at - 1] += entries
-        else:
-            for begin in range(0, len(entries), RANGE_MAX):
-                ranges.insert(at + begin // RANGE_MAX, entries[begin : begin + RANGE_MAX])
-        self.count += len(entries)
+    def _range_of(self, position: int) -> _Range | None:
+        ranges = self._ranges
+        if not ranges:
+            return None
+        found = ranges[bisect(ranges, position, key=_first) - 1 if len(ranges) > 1 else 0]
+        return found if 0 <= position - found.first < len(found.messages) else None
 
-    def remove(self, first: int, last: int) -> list[list[OwedNotification]]:
-        """Remove the notifications from position `first` to `last`, and return them as ranges. Some may be missing."""
-        ranges, removed = self._ranges, []
-        at = max(bisect(ranges, first, key=_first_position) - 1, 0) if len(ranges) > 1 else 0
-        while at < len(ranges) and (start := ranges[at][0].position) <= last:
-            entries = ranges[at]
-            begin, end = first - start if first > start else 0, last + 1 - start
-            if taken := entries[begin:end]:
-                removed.append(taken)
-                self.count -= len(taken)
-            if begin and end < len(entries):
-                ranges.insert(at + 1, entries[end:])
-                end = len(entries)
-            del entries[begin:end]
-            if entries:
-                at += 1
+    def fit(self, first: int, last: int, most: int, most_bytes: int) -> bool:
+        """Return whether the notifications from position `first` to `last` are within both limits."""
+        ranges = self._ranges
+        for at in range(max(bisect(ranges, first, key=_first) - 1, 0), len(ranges)):
+            one = ranges[at]
+            if one.first > last:
+                break
+            begin, end = max(first - one.first, 0), min(last + 1 - one.first, len(one.messages))
+            if end - begin == len(one.messages):
+                most_bytes -= one.size
             else:
+                most_bytes -= sum(map(size_of, one.messages[begin:end])) + sum(map(size_of, one.envelopes[begin:end]))
+            most -= max(end - begin, 0)
+            if most < 0 or most_bytes < 0:
+                return False
+        return True
+
+    def add(self, first: int, entries: Entries) -> None:
+        """Add notifications at the positions from `first` on, none of which is in the queue."""
+        ranges = self._ranges = self._ranges or []
+        at, added = len(ranges), len(entries.messages)
+        self.count += added
+        if at and first < ranges[-1].first:
+            at = bisect(ranges, first, key=_first)
+        if at:
+            before = ranges[at - 1]
+            if before.first + len(before.messages) == first and len(before.messages) + added <= RANGE_MAX:
+                before.messages += entries.messages
+                before.envelopes += entries.envelopes
+                before.size += entries.size
+                return
+        whole = _Range(first, entries.messages.copy(), entries.envelopes.copy(), entries.size)
+        if added <= RANGE_MAX:
+            ranges.insert(at, whole)
+            return
+        parts = {first + begin: whole.part(begin, begin + RANGE_MAX) for begin in range(0, added, RANGE_MAX)}
+        ranges[at:at] = [_Range(start, one.messages, one.envelopes, one.size) for start, one in parts.items()]
+
+    def relabel(self, position: int, envelope: Envelope) -> None:
+        """Replace the envelope of a notification."""
+        found = self._range_of(position)
+        assert found is not None, f"position {position} is not queued"
+        found.size += envelope.size - found.envelopes[position - found.first].size
+        found.envelopes[position - found.first] = envelope
+
+    def remove(self, first: int, last: int) -> list[tuple[int, Entries]]:
+        """Remove the notifications from position `first` to `last`, of which some may be missing.
+
+        Returns each removed range with its first position.
+        """
+        ranges, removed = self._ranges, []
+        at = max(bisect(ranges, first, key=_first) - 1, 0) if len(ranges) > 1 else 0
+        while at < len(ranges) and (one := ranges[at]).first <= last:
+            length = len(one.messages)
+            begin, end = max(first - one.first, 0), min(last + 1 - one.first, length)
+            if begin >= end:
+                at += 1
+                continue
+            taken = one.part(begin, end)
+            removed.append((one.first + begin, taken))
+            self.count -= end - begin
+            if end - begin == length:
                 del ranges[at]
+                continue
+            if begin and end < length:
+                tail = one.part(end, length)
+                ranges.insert(at + 1, _Range(one.first + end, tail.messages, tail.envelopes, tail.size))
+                one.size -= tail.size
+                end = length
+            elif not begin:
+                one.first += end
+            one.size -= taken.size
+            del one.messages[begin:end], one.envelopes[begin:end]
+            at += 1
         self._ranges = ranges or NO_LIST
         return removed
-
-    def clear(self) -> None:
-        self._ranges, self.count = NO_LIST, 0

@@ -1,7 +1,7 @@
 """Records the notifications removed from a durable session's queue, until they are reported to the client."""
 
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Container, Iterable
 
 import msgspec
 
@@ -55,6 +55,11 @@ class Losses:
         """Record the unread notifications of the client's previous session, which was deleted."""
         self._make_writable()
         self.unreported[reason] = notifications, {}
+
+    def record_gap(self, subscriptions: Iterable[int]) -> None:
+        """Record that damage has destroyed notifications. That counts as one loss in all, and one per subscription."""
+        self._make_writable()
+        self.unreported.setdefault(DAMAGED, (1, dict.fromkeys(subscriptions, 1)))
 
     @property
     def unknown_to_client(self) -> int:

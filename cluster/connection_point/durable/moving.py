@@ -5,12 +5,13 @@ First the new home also registers the session's subscriptions, and queues their 
 (`export`). The new home merges both queues, and removes duplicates with the former home's watermarks (`take_over`).
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 
 import msgspec
 
 from cluster.config.sinks import sink_of
-from cluster.connection_point.durable.entries import StoredNotification
+from cluster.connection_point.durable.entries import OwedNotification
+from cluster.connection_point.durable.formats import StoredNotification
 from cluster.connection_point.durable.reservations import RESERVED
 from cluster.connection_point.durable.restoring import resume_retained
 from cluster.connection_point.durable.session import DurableSession
@@ -58,7 +59,7 @@ def freeze(session: DurableSession) -> None:
 def export(session: DurableSession) -> tuple[bytes, bytes, list[tuple[int, StoredNotification]]]:
     """Return (encoded state, encoded delivery counts, notifications), which the new home passes to `take_over`."""
     assert not session.is_connected, f"{session.client_id} is connected"
-    entries = [(entry.position, entry.to_store()) for entry in session.queue.entries.values()]
+    entries = [(entry.position, StoredNotification.of(entry)) for entry in session.queue.entries.values()]
     return (
         msgspec.msgpack.encode(session.state(session.upto)),
         msgspec.msgpack.encode(session.progress.deliveries),
@@ -70,7 +71,7 @@ def take_over(
     session: DurableSession,
     encoded: bytes,
     deliveries: bytes,
-    entries: Iterable[tuple[int, StoredNotification]],
+    entries: Collection[tuple[int, StoredNotification]],
     marks: Collection[tuple[str, int, int]],
     *,
     shared: Collection[int] = (),
@@ -97,7 +98,11 @@ def take_over(
     session.publishers.inherit(state.recent_digests)
     session.usage.is_owned, session.identity = session.is_owned or state.owned, state.identity or session.identity
     session.losses.restore(state.unreported, state.reported)
-    queued_here = session.queue.put_before(state.upto, state.next_position, state.settled, entries)
+    messages = session.usage.messages.add((one.run, one.sequence, one.payload) for _, one in entries)
+    brought = [
+        OwedNotification(at, message, one.envelope) for (at, one), message in zip(entries, messages, strict=True)
+    ]
+    queued_here = session.queue.put_before(state.upto, state.next_position, state.settled, brought)
     progress = session.progress
     progress.deliveries = decode_deliveries(deliveries)
     progress.retries = state.retries or NO_DICT

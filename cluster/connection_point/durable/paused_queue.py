@@ -13,14 +13,13 @@ and here, with the respective subscription numbers.
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 
-import msgspec
-from msgspec.structs import replace
-
 from cluster.config import Durable
-from cluster.connection_point.durable.entries import OwedNotification, StoredNotification
-from cluster.connection_point.durable.queue import SessionUsage
+from cluster.connection_point.durable.entries import Entries, OwedNotification
+from cluster.connection_point.durable.formats import encode_segment
+from cluster.connection_point.durable.usage import SessionUsage
 from cluster.connection_point.journal import ASIDE, Append, DiscardAside, Write
 from cluster.wire import columns
+from cluster.wire.sequences import consecutive
 
 
 class PausedQueue:
@@ -34,8 +33,6 @@ class PausedQueue:
         """The numbers of the subscriptions that the client has paused (set aside)."""
         self.entries: OrderedDict[int, OwedNotification] = OrderedDict()
         """The notifications in order, by their number on disk."""
-        self.again: set[int] = set()
-        """The entries that the client may already have received."""
         self.bytes = 0
         self._next = ASIDE
         self._fresh: list[int] = []
@@ -65,24 +62,19 @@ class PausedQueue:
 
     def put(self, entry: OwedNotification, numbers: bytes, *, again: bool = False) -> None:
         """Append a notification for these subscriptions. `again` is True if the client may have received it."""
-        index = self._next
+        self._fresh.append(self._next)
+        self._insert(OwedNotification(self._next, entry.message, entry.envelope.narrowed(numbers, again=again)))
         self._next += 1
-        copy = replace(entry, position=index, numbers=numbers)
-        if again:
-            self.again.add(index)
-        self._fresh.append(index)
-        self._insert(copy)
 
     def _insert(self, entry: OwedNotification) -> None:
         self.entries[entry.position] = entry
-        self.bytes += entry.measure()
-        self._usage.add(entry.size)
+        self.bytes += entry.size
+        self._usage.hold(Entries.copied([entry]))
 
     def _remove(self, index: int) -> OwedNotification:
         entry = self.entries.pop(index)
-        self.again.discard(index)
         self.bytes -= entry.size
-        self._usage.add(-entry.size)
+        self._usage.release(Entries.copied([entry]))
         # The disk can delete only a prefix: all entries before the oldest remaining one.
         self._discard_upto = max(self._discard_upto, index if not self.entries else next(iter(self.entries)) - 1)
         return entry
@@ -105,10 +97,10 @@ class PausedQueue:
                 continue
             on_dropped(self._remove(next(iter(self.entries))))
 
-    def take_out(self, numbers: Iterable[int]) -> list[tuple[OwedNotification, bytes, bool]]:
+    def take_out(self, numbers: Iterable[int]) -> list[tuple[OwedNotification, bytes]]:
         """Resume these paused subscriptions, and remove and return the notifications stored for them.
 
-        Each comes with its matches among these subscriptions, and with whether the client may have received it.
+        Each comes with its matches among these subscriptions.
         """
         self._drop_closed()
         wanted = set(numbers)
@@ -125,22 +117,21 @@ class PausedQueue:
         if closed:
             self._extract(closed)
 
-    def _extract(self, wanted: set[int]) -> list[tuple[OwedNotification, bytes, bool]]:
+    def _extract(self, wanted: set[int]) -> list[tuple[OwedNotification, bytes]]:
         """Remove and return the notifications stored for these subscriptions, like `take_out`.
 
         The disk can delete only a prefix, so all entries are removed, and those that stay are appended again.
         """
         out = []
-        waiting = [(entry, entry.position in self.again) for entry in self.entries.values()]
-        for entry, again in waiting:
+        for entry in list(self.entries.values()):
             self._remove(entry.position)
             matches = columns.unpack(columns.UINT32, entry.numbers)
             matching = [number for number in matches if number in wanted]
             rest = [number for number in matches if number not in wanted]
             if matching:
-                out.append((entry, columns.pack(columns.UINT32, matching), again))
+                out.append((entry, columns.pack(columns.UINT32, matching)))
             if rest:
-                self.put(entry, columns.pack(columns.UINT32, rest), again=again)
+                self.put(entry, columns.pack(columns.UINT32, rest), again=entry.envelope.again)
         return out
 
     # Persistence ------------------------------------------------------------------------------------------------------
@@ -152,28 +143,20 @@ class PausedQueue:
             writes.append(DiscardAside(self._session, self._discard_upto))
             self._discard_upto = 0
         fresh, self._fresh = [index for index in self._fresh if index in self.entries], []
-        begin = 0
-        for end in range(1, len(fresh) + 1):  # one segment per range of consecutive numbers
-            if end < len(fresh) and fresh[end] == fresh[end - 1] + 1:
-                continue
-            segment = [self.entries[index].to_store(again=index in self.again) for index in fresh[begin:end]]
-            writes.append(Append(self._session, fresh[begin], fresh[end - 1], msgspec.msgpack.encode(segment)))
-            begin = end
+        for first, last in consecutive(fresh) if fresh else ():
+            entries = Entries.copied([self.entries[index] for index in range(first, last + 1)])
+            writes.append(Append(self._session, first, last, encode_segment([entries])))
         return writes
 
-    def restore(self, numbers: Iterable[int], segments: Iterable[tuple[int, list[StoredNotification]]]) -> None:
-        """Restore the paused subscriptions from disk. Each segment is (first entry number, notifications)."""
+    def restore(self, numbers: Iterable[int], entries: Iterable[OwedNotification], last_stored: int) -> None:
+        """Restore the paused subscriptions from disk. `last_stored` is the last number of the session's segments."""
         self.numbers = set(numbers)
-        for first, entries in segments:
-            for index, one in enumerate(entries, first):
-                self._insert(OwedNotification.stored(index, one))
-                if one.again:
-                    self.again.add(index)
-                self._next = index + 1
+        self._next = max(ASIDE, last_stored + 1)
+        for entry in entries:
+            self._insert(entry)
 
     def end(self) -> None:
         """Release all notifications, because the session has ended."""
-        self._usage.add(-self.bytes)
+        self._usage.release(Entries.copied(list(self.entries.values())))
         self.bytes = 0
         self.entries.clear()
-        self.again.clear()

@@ -4,93 +4,32 @@ Positions are assigned in order. Each is unsettled, settled, or reserved for ret
 (`reservations.py`). Settled positions are stored as a low watermark plus ranges above it.
 """
 
-from collections import Counter
-from collections.abc import Iterable
-from operator import attrgetter
+from collections.abc import Iterable, Iterator
+from itertools import chain, groupby
+
+import msgspec
 
 from cluster.config import Durable
-from cluster.connection_point.durable.entries import OwedNotification, StoredNotification, encode_entries
+from cluster.connection_point.durable.entries import Entries, OwedNotification
 from cluster.connection_point.durable.entry_ranges import EntryRanges
+from cluster.connection_point.durable.formats import encode_segment
+from cluster.connection_point.durable.usage import SessionUsage
 from cluster.connection_point.journal import Append, Discard, Write
 from cluster.helpers.empty import NO_LIST, NO_SET
-from cluster.quota import may_take
-from cluster.users.names import sharer_of
-from cluster.wire.results import PUBLISHER_PREFIX
 from cluster.wire.sequences import Ranges
 
-_size = attrgetter("size")
 
+class _UnsavedSegment(msgspec.Struct, gc=False):
+    """Consecutive positions that have not been passed to the journal yet. Some may already be settled."""
 
-class SharedUsage:
-    """The total size of the notifications that all durable sessions of a connection point hold."""
-
-    def __init__(self) -> None:
-        self.bytes = 0
-        # the bytes of each holder of a fair share, usually a user (`sharer_of`)
-        self.by_sharer: Counter[str] = Counter()
-        self.carried = 0
-        """The bytes that are exempt from the limits because of a migration. The other counts exclude them."""
-
-    def counted(self, limit: int) -> int:
-        """Return the bytes that count against `limit`. The exemption is capped, or each move would add a budget."""
-        return self.bytes + self.carried - limit if self.carried > limit else self.bytes
-
-
-class SessionUsage:
-    """One session's part of the `SharedUsage`.
-
-    A session that moves here may find the shared limit used up. So that it evicts nothing from any queue, the bytes
-    that it has *carried* here are exempt. With `bytes` 100 and `carried` 70, the session adds 70 to
-    `SharedUsage.carried`, and only 30 to `SharedUsage.bytes` and to its user's share.
-    """
-
-    __slots__ = ("_sharer", "_usage", "bytes", "carried", "is_owned", "saved_carried")
-
-    def __init__(self, usage: SharedUsage, client_id: str) -> None:
-        self._usage = usage
-        self._sharer = sharer_of(client_id)
-        self.is_owned = False  # whether the session has ever belonged to a user
-        self.bytes = 0  # all bytes of the session, including the carried ones
-        self.carried = 0
-        """The session drops nothing while it holds at most this many bytes."""
-        self.saved_carried = 0
-        """The value of `carried` that was last passed to the journal."""
-
-    def carry(self, size: int) -> None:
-        """Set how many of the session's bytes are exempt from the limits."""
-        total = self.bytes
-        self.add(-total)  # take the session out of the shared counts, and add it again with the new exemption
-        self.carried = min(size, total)
-        self.add(total)
-
-    def can_carry_all(self, limit: int) -> bool:
-        """Return whether the carried bytes of all sessions would be within `limit` with all of this session's."""
-        return self._usage.carried + self.bytes - self.carried <= limit
-
-    def add(self, size: int) -> None:
-        self.bytes += size
-        if self.carried:
-            exempt = min(self.bytes, self.carried) - min(self.bytes - size, self.carried)  # after minus before
-            self._usage.carried += exempt
-            size -= exempt
-        self._usage.bytes += size
-        by_sharer = self._usage.by_sharer
-        if total := by_sharer.pop(self._sharer, 0) + size:  # a Counter's `del` and missing keys run in Python
-            by_sharer[self._sharer] = total
-
-    def fits(self, size: int, limit: int) -> bool:
-        """Return whether `size` more bytes are within the limit for all sessions, or the user's part of its reserve."""
-        usage, sharer = self._usage, self._sharer
-        used = usage.counted(limit)
-        if used + size <= limit:
-            return True
-        has_share = self.is_owned or sharer.startswith(PUBLISHER_PREFIX)  # a user, or the cluster's own rules
-        return has_share and may_take(sharer, size, limit=limit, used=used, held=usage.by_sharer[sharer])
+    first: int
+    last: int
+    parts: list[Entries]
 
 
 class UnsettledQueue:
     __slots__ = (
-        "_config", "_count", "_end", "_fresh", "_number", "_usage", "bytes", "discarded", "entries", "next", "settled",
+        "_config", "_number", "_unsaved", "_usage", "bytes", "discarded", "entries", "has_removed", "next", "settled",
         "stored", "unstored",
     )  # fmt: skip
 
@@ -109,20 +48,20 @@ class UnsettledQueue:
         """The acknowledged or removed positions that follow the first unacknowledged one."""
         self.discarded = 0
         """All notifications up to this position are acknowledged or removed, and deleted from disk."""
-        self._fresh: list[list[OwedNotification]] = NO_LIST
-        """The ranges of notifications that have not been passed to the journal yet."""
-        self._count = self._end = 0  # the notifications and the bytes ever appended, for `extent`
+        self.has_removed = False
+        """Whether a notification has been removed since the last `gather`."""
+        self._unsaved: list[_UnsavedSegment] = NO_LIST
 
     def __len__(self) -> int:
         return self.entries.count
 
     # Adding and removing ----------------------------------------------------------------------------------------------
 
-    def push(self, entries: list[OwedNotification]) -> range:
+    def push(self, entries: Entries) -> range:
         """Append notifications, schedule them for writing, and return the positions that they were given."""
         first = self.next
-        if entries:
-            self.next += len(entries)
+        if entries.messages:
+            self.next += len(entries.messages)
             self.add(first, entries)
         return range(first, self.next)
 
@@ -132,63 +71,58 @@ class UnsettledQueue:
         self.next += count
         return first
 
-    def add(self, first: int, entries: list[OwedNotification], *, stored: bool = False) -> None:
+    def add(self, first: int, entries: Entries, *, stored: bool = False) -> None:
         """Add notifications from position `first` on, and schedule them for writing unless they are `stored`."""
-        count, end = self._count, self._end
-        for position, entry in enumerate(entries, first):
-            entry.position = position
-            entry.count = count = count + 1
-            entry.end = end = end + entry.measure()
-        size, self._count, self._end = end - self._end, count, end
-        self.entries.add(entries)
-        self.bytes += size
-        self._usage.add(size)
+        self.entries.add(first, entries)
+        self.bytes += entries.size
+        self._usage.hold(entries)
         if stored:
             return
-        if self._fresh and self._fresh[-1][-1].position + 1 == first:
-            self._fresh[-1] += entries
+        last = first + len(entries.messages) - 1
+        if not self._unsaved:
+            self._unsaved = [_UnsavedSegment(first, last, [entries])]
+        elif (segment := self._unsaved[-1]).last + 1 == first:
+            segment.last = last
+            segment.parts.append(entries)
         else:
-            self._fresh = self._fresh or []
-            self._fresh.append(entries.copy())
+            self._unsaved.append(_UnsavedSegment(first, last, [entries]))
+
+    def add_all(self, notifications: Iterable[OwedNotification], *, stored: bool = False) -> None:
+        """Add notifications at their own positions, which must ascend."""
+        for _, ranked in groupby(enumerate(notifications), lambda pair: pair[1].position - pair[0]):
+            consecutive = [one for _, one in ranked]
+            self.add(consecutive[0].position, Entries.copied(consecutive), stored=stored)
 
     def add_unstored(self, positions: Iterable[int]) -> None:
         unstored = self.unstored or set()
         unstored.update(positions)
         self.unstored = unstored or NO_SET
 
-    def recount(self) -> None:
-        """Correct the running totals after additions out of order. Takes a millisecond for thousands of entries."""
-        for entry in self.entries.values():
-            entry.count = self._count = self._count + 1
-            entry.end = self._end = self._end + entry.size
-
     def remove(self, first: int, last: int) -> list[range]:
         """Remove the notifications from position `first` to `last`, and return the positions that this settles."""
         removed = []
-        for entries in self.entries.remove(first, last):
-            size, positions = sum(map(_size, entries)), range(entries[0].position, entries[-1].position + 1)
-            self.bytes -= size
-            self._usage.add(-size)
-            self.settled.add_range(positions.start, positions.stop - 1)
+        for start, entries in self.entries.remove(first, last):
+            positions = range(start, start + len(entries.messages))
+            self.bytes -= entries.size
+            self._usage.release(entries)
+            self.settled.add_range(start, positions.stop - 1)
+            self.has_removed = True
             removed.append(positions)
-            if self._fresh and self._fresh[0][0].position == positions.start and not self.unstored:
-                del self._fresh[0][: len(positions)]
-                if not self._fresh[0]:
-                    del self._fresh[0]
         return removed
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
         """Reduce a notification's matches to these subscription numbers."""
-        size, entry.numbers = entry.size, numbers
-        freed = size - entry.measure()
-        self.bytes -= freed
-        self._usage.add(-freed)
+        before = Entries.copied([self.entries[entry.position]])
+        after = Entries.of(before.messages, [entry.envelope.narrowed(numbers)])
+        self.entries.relabel(entry.position, after.envelopes[0])
+        self.bytes += after.size - before.size
+        self._usage.hold(after)
+        self._usage.release(before)
 
     def end(self) -> None:
         """Release all notifications, because the session has ended."""
-        self._usage.add(-self.bytes)
-        self.bytes = 0
-        self.entries.clear()
+        self.remove(0, self.next)
+        self._unsaved = NO_LIST
 
     # Limits -----------------------------------------------------------------------------------------------------------
 
@@ -217,44 +151,40 @@ class UnsettledQueue:
         """How many more notifications the queue can take until it reaches half of the session's quota."""
         return (self._config.queue_messages + 1) // 2 - self.entries.count
 
-    def extent(self, first: OwedNotification, position: int) -> tuple[int, int]:
-        """Return the size of the queue from `first` to `position`, as (notifications, bytes).
-
-        The bytes include `first`, but the number of notifications does not. If the position was removed, the range
-        extends to the end of the queue. If it precedes `first`, the result is (0, 0).
-        """
-        last = self.entries.get(position)
-        if last is None:
-            if position < first.position:
-                return 0, 0
-            last = next(self.entries.newest_first())
-        # `count` and `end` are running totals, so the differences include entries that were removed in between.
-        return last.count - first.count, last.end - (first.end - first.size)
-
     # Persistence ------------------------------------------------------------------------------------------------------
 
     def upto(self, first_reserved: int | None) -> int:
         """Return the position up to which all are settled. An unused reserved position is not, so it is a bound."""
-        oldest = self.entries.oldest
-        upto = (self.next if oldest is None else oldest.position) - 1
+        oldest = self.entries.first_position
+        upto = (self.next if oldest is None else oldest) - 1
         return upto if first_reserved is None else min(upto, first_reserved - 1)
 
-    def fresh_below_stored(self) -> list[int]:
-        """Return the queue positions in the next disk write that were filled out of order."""
-        return [entry.position for entries in self._fresh for entry in entries if entry.position in self.unstored]
+    def unsaved_positions(self) -> Iterator[int]:
+        return chain.from_iterable(range(one.first, one.last + 1) for one in self._unsaved)
 
-    def appends(self) -> list[Append]:
-        """Return the writes that save the new notifications, with one segment per range of consecutive positions."""
-        fresh, self._fresh = self._fresh, NO_LIST
-        return [Append(self._number, one[0].position, one[-1].position, encode_entries(one)) for one in fresh]
+    def follows_from_segments(self, upto: int, saved_next: int) -> bool:
+        """Return whether a restart after the next `gather` would find this queue without a newly saved state.
 
-    def discard(self, upto: int) -> list[Write]:
-        """Return the write that deletes the settled notifications up to `upto`, unless they are deleted already."""
-        self.settled.forget(upto)
-        if upto <= self.discarded:
-            return []
-        self.discarded = upto
-        return [Discard(self._number, upto)]
+        A restart queues all positions of the stored segments that the saved state does not list as settled, and takes
+        `next` from the last segment, or else from the state (`saved_next`). Only whole segments are deleted.
+        """
+        if not self.has_removed:
+            return True
+        if not self._unsaved:
+            return upto + 1 == self.next == saved_next
+        segment = self._unsaved[0]  # it must be the whole queue, so that all earlier segments are deleted
+        return segment.first == upto + 1 and self.entries.count == self.next - segment.first == segment.last - upto
+
+    def gather(self, upto: int) -> list[Write]:
+        """Return the writes that save the new notifications, and delete the settled ones up to `upto`."""
+        unsaved, self._unsaved = self._unsaved, NO_LIST
+        writes: list[Write] = [Append(self._number, one.first, one.last, encode_segment(one.parts)) for one in unsaved]
+        self.has_removed = False
+        if upto > self.discarded:
+            self.settled.forget(upto)
+            self.discarded = upto
+            writes.append(Discard(self._number, upto))
+        return writes
 
     # Migration --------------------------------------------------------------------------------------------------------
 
@@ -263,7 +193,7 @@ class UnsettledQueue:
         upto: int,
         former_next: int,
         settled: Iterable[tuple[int, int]],
-        entries: Iterable[tuple[int, StoredNotification]],
+        entries: Iterable[OwedNotification],
     ) -> list[OwedNotification]:
         """Insert the notifications that a migrated session brings along at the front of the queue.
 
@@ -280,13 +210,11 @@ class UnsettledQueue:
         assert former_next <= first_used_here, "the former home has given positions of this one"
         self.discarded = upto
         self.settled.forget(upto)
-        for position, one in entries:
-            self.add(position, [OwedNotification.stored(position, one)])
+        self.add_all(entries)
         settled_here, self.settled = self.settled.pairs(), Ranges()
         # The unused positions between the two connection points' ranges count as settled.
         for low, high in (*settled, (former_next, first_used_here - 1), *settled_here):
             if low <= high and high > upto:
                 self.settled.add_all(max(low, upto + 1), high)
-        self.add_unstored(one.position for fresh in self._fresh for one in fresh if one.position < first_used_here)
-        self.recount()
+        self.add_unstored(position for position in self.unsaved_positions() if position < first_used_here)
         return queued_here

@@ -14,10 +14,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import islice
 
-from msgspec.structs import replace
-
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
-from cluster.connection_point.durable.entries import OwedNotification
+from cluster.connection_point.durable.entries import Entries, ordinary_envelope
+from cluster.connection_point.durable.message_store import MessageStore
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.queue.interface import HeldSubscription
@@ -50,9 +49,12 @@ class ReservedRange:
 class Reservations:
     """The ranges of positions that one session's queue reserves for new subscriptions' retained messages."""
 
-    __slots__ = ("_progress", "_queue", "_ranges", "_settlement", "closed", "initials", "serving")
+    __slots__ = ("_messages", "_progress", "_queue", "_ranges", "_settlement", "closed", "initials", "serving")
 
-    def __init__(self, queue: UnsettledQueue, progress: DeliveryProgress, settlement: Settlement) -> None:
+    def __init__(
+        self, messages: MessageStore, queue: UnsettledQueue, progress: DeliveryProgress, settlement: Settlement
+    ) -> None:
+        self._messages = messages
         self._queue = queue
         self._progress = progress
         self._settlement = settlement
@@ -112,12 +114,9 @@ class Reservations:
 
     def fill(self, number: int, publications: Iterable[RetainedPublication]) -> None:
         """Queue retained messages at the positions reserved for the subscription."""
-        numbers = columns.pack(columns.UINT32, [number])
-        entries = [
-            OwedNotification(0, (one.publisher, one.instance, one.time_us), one.sequence, numbers, one.payload, True)
-            for one in publications
-        ]
-        self._add(number, entries)
+        envelope = ordinary_envelope(columns.pack(columns.UINT32, [number]), given=True)
+        contents = [((one.publisher, one.instance, one.time_us), one.sequence, one.payload) for one in publications]
+        self._add(number, Entries.of(self._messages.add(contents), [envelope] * len(contents)))
         self._settlement.trim()
 
     def move_ahead(self, number: int, positions: list[int]) -> None:
@@ -125,29 +124,25 @@ class Reservations:
 
         None of them can have been sent. One write stores their new positions, and settles their old ones.
         """
-        # These are copies, because the next write may have yet to store the originals under their old positions.
-        self._add(number, [replace(self._queue.entries[position]) for position in positions])
+        self._add(number, Entries.copied([self._queue.entries[position] for position in positions]))
         for position in positions:
             self._queue.remove(position, position)
-        self._queue.recount()
 
-    def _add(self, number: int, entries: list[OwedNotification]) -> None:
-        last_queued = next(reversed(self._queue.entries), 0)
-        reserved = self._ranges[number]
-        positions = []
-        for entry in entries:
-            assert reserved.next <= reserved.last, f"subscription {number} is given more than {RESERVED}"
-            self._queue.add(reserved.next, [entry])
-            positions.append(reserved.next)
-            reserved.next += 1
-        self._queue.add_unstored(positions)
+    def _add(self, number: int, entries: Entries) -> None:
         self._settlement.changed()
-        if positions and positions[0] < last_queued:
-            # Live notifications are already queued at later positions.
-            self._queue.recount()
+        reserved = self._ranges[number]
+        positions = range(reserved.next, reserved.next + len(entries.messages))
+        if not positions:
+            return
+        assert positions[-1] <= reserved.last, f"subscription {number} is given more than {RESERVED}"
+        has_live_behind = positions.start < next(reversed(self._queue.entries), 0)
+        reserved.next = positions.stop
+        self._queue.add(positions.start, entries)
+        self._queue.add_unstored(positions)
+        if has_live_behind:
             self._progress.insert(positions)
         else:
-            self._progress.writable_ready().extend(positions)
+            self._progress.schedule(positions)
 
     def close(self, number: int) -> None:
         """End a subscription's reservation of queue positions. The unused positions are skipped from now on."""

@@ -1,23 +1,38 @@
-"""Rebuilds a durable session from disk after a restart."""
+"""Rebuilds the durable sessions from disk after a restart."""
+
+from collections.abc import Iterator, Mapping
 
 from cluster.config import Durable, Flow
-from cluster.connection_point.durable.entries import OwedNotification, decode_entries
-from cluster.connection_point.durable.queue import SharedUsage
+from cluster.connection_point.durable.entries import HeldMessage, OwedNotification
+from cluster.connection_point.durable.formats import references_in
 from cluster.connection_point.durable.session import CARRIED, DurableSession
 from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
-from cluster.connection_point.journal import ASIDE, Journal, SavedSession
+from cluster.connection_point.durable.usage import SharedUsage
+from cluster.connection_point.journal import ASIDE, Journal, Recovered, SavedSession
 from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.queue.marks import SessionMarks
 from cluster.connection_point.stored_policy import parse_policy
 from cluster.wire.sequences import Ranges
 
 
-def restore_session(
-    saved: SavedSession, journal: Journal, usage: SharedUsage, config: Durable, flow: Flow, frame_bytes: int
-) -> DurableSession:
-    """Rebuild a session from disk, flagging the notifications that may have been in flight as redelivered."""
-    state = decode_state(saved.state)
-    session = DurableSession(saved.session, state.client_id, journal, usage, config, flow, frame_bytes)
+def restore_sessions(
+    recovered: Recovered, journal: Journal, usage: SharedUsage, config: Durable, flow: Flow, frame_bytes: int
+) -> list[DurableSession]:
+    """Rebuild the message store and the sessions. Notifications that may have been in flight are flagged."""
+    messages, sessions = usage.messages.restore(recovered.blocks), []
+    for saved in recovered.sessions:
+        state = decode_state(saved.state)
+        session = DurableSession(saved.session, state.client_id, journal, usage, config, flow, frame_bytes)
+        _restore_settings(session, saved, state, config)
+        _restore_queues(session, saved, state, messages)
+        resume_retained(session, state, queued_upto=session.queue.next - 1)
+        _restore_progress(session, saved, state)
+        sessions.append(session)
+    usage.messages.collect_orphans()
+    return sessions
+
+
+def _restore_settings(session: DurableSession, saved: SavedSession, state: SavedState, config: Durable) -> None:
     session.instance = state.instance
     session.expires_s = state.expiry_under(config.default_expires_s)
     session.settlement.max_deliver = state.max_deliver
@@ -38,31 +53,44 @@ def restore_session(
         session.subscriptions[held.number] = HeldSubscription(held.filter, parse_policy(held.policy), held.normal_form)
     session.settlement.blocks_all = state.blocks_all
     session.settlement.await_reader(is_expected=bool(state.window) or state.expects_reader)
-    _restore_queues(session, saved, state)
-    resume_retained(session, state, queued_upto=session.queue.next - 1)
-    _restore_progress(session, saved, state)
-    return session
 
 
-def _restore_queues(session: DurableSession, saved: SavedSession, state: SavedState) -> None:
+def _restore_queues(
+    session: DurableSession, saved: SavedSession, state: SavedState, messages: Mapping[int, HeldMessage]
+) -> None:
     queue = session.queue
-    queue.next = max([state.next_position, *(last + 1 for _, last, _ in saved.segments if last < ASIDE)])
+    # Segments from position ASIDE on belong to paused subscriptions (`paused_queue.py`).
+    queued = [one for one in saved.segments if one[0] < ASIDE]
+    aside = saved.segments[len(queued) :]
+    queue.next = max([state.next_position, *(last + 1 for _, last, _ in queued)])
     queue.stored = queue.next - 1
     queue.settled = Ranges(state.settled)
     queue.discarded = state.upto
-    # Segments from position ASIDE on belong to paused subscriptions (`paused_queue.py`).
-    aside = [(first, decode_entries(encoded)) for first, _, encoded in saved.segments if first >= ASIDE]
     if state.has_set_aside or state.aside or aside:
         session.enable_pausing().has_set_aside = state.has_set_aside
-        session.paused.restore(state.aside, aside)
-    for first, _, encoded in saved.segments:
-        if first >= ASIDE:
-            break
-        for position, one in enumerate(decode_entries(encoded), first):
-            if position > state.upto and position not in queue.settled:
-                queue.add(position, [OwedNotification.stored(position, one)], stored=True)
+        session.paused.restore(state.aside, _unsettled(session, aside, messages), aside[-1][1] if aside else 0)
+    queue.add_all(_unsettled(session, queued, messages), stored=True)
     if session.unread is not None:
         session.unread.remove_duplicates()
+
+
+def _unsettled(
+    session: DurableSession, segments: list[tuple[int, int, bytes]], messages: Mapping[int, HeldMessage]
+) -> Iterator[OwedNotification]:
+    """Yield the unsettled notifications of these segments, and record a gap if a message is missing."""
+    queue, highest = session.queue, 0
+    for first, _, encoded in segments:
+        for position, (number, envelope) in enumerate(references_in(encoded), first):
+            highest = max(highest, number)
+            if position <= queue.discarded or position in queue.settled:
+                continue
+            if (message := messages.get(number)) is not None:
+                yield OwedNotification(position, message, envelope)
+            elif position < ASIDE:  # a paused queue stores no removals, so there a missing message was removed
+                queue.settled.add_range(position, position)
+                session.losses.record_gap(session.subscriptions)
+                session.save()
+    session.usage.messages.skip_numbers(highest)
 
 
 def _restore_progress(session: DurableSession, saved: SavedSession, state: SavedState) -> None:

@@ -4,23 +4,25 @@ The session owns the parts that the package's docstring lists, and has the opera
 use a part directly for anything else, as in `session.settlement.reject(...)`.
 """
 
-from array import array
 from collections.abc import Collection, Iterable
-from itertools import repeat
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.config import Durable, Flow
+from cluster.connection_point.durable.batches import NotifyBatch
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress, Freed, StoredWindow
-from cluster.connection_point.durable.entries import NotifyBatch, OwedNotification
+from cluster.connection_point.durable.entries import Entries, OwedNotification
 from cluster.connection_point.durable.losses import Losses
+from cluster.connection_point.durable.message_store import MessageStore
 from cluster.connection_point.durable.paused_queue import PausedQueue
-from cluster.connection_point.durable.queue import SessionUsage, SharedUsage, UnsettledQueue
+from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.durable.reservations import Reservations
 from cluster.connection_point.durable.settlement import Reader, Settlement
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.durable.unread import UnreadSubscriptions
+from cluster.connection_point.durable.usage import SessionUsage, SharedUsage
 from cluster.connection_point.journal import (
     ForgetMarks,
     Journal,
@@ -34,12 +36,11 @@ from cluster.connection_point.journal import (
 from cluster.connection_point.queue.guard import Guard, fingerprint
 from cluster.connection_point.queue.interface import WINDOW_MIN, HeldSubscription, SessionQueue
 from cluster.connection_point.queue.outbox import Chunk, Position
-from cluster.helpers.empty import NO_DICT, NO_SET
+from cluster.helpers.empty import NO_DICT, NO_LIST, NO_SET
 from cluster.language.tree import Scalar
 from cluster.mqtt.subscribing import FETCHER_BIT
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
-from cluster.wire import columns
 from cluster.wire.columns import Column
 from cluster.wire.frames import Dropped
 from cluster.wire.mqtt_state import MqttState
@@ -48,7 +49,7 @@ CARRIED = 0
 """The key of `SessionUsage.carried` in the stored delivery counts. It is no position, so older releases ignore it."""
 
 
-_NONE_PAUSED = PausedQueue(0, SessionUsage(SharedUsage(), ""), Durable())
+_NONE_PAUSED = PausedQueue(0, SessionUsage(SharedUsage(MessageStore(Journal())), ""), Durable())
 """The paused queue of all sessions that have never set a subscription aside. It stays empty."""
 
 
@@ -127,7 +128,7 @@ class DurableSession(SessionQueue):
             journal,
             self.save,
         )
-        self.reservations = Reservations(self.queue, self.progress, self.settlement)
+        self.reservations = Reservations(usage.messages, self.queue, self.progress, self.settlement)
         self.unread: UnreadSubscriptions | None = None
         """None until a subscription is set aside, which saves memory in most sessions."""
 
@@ -161,58 +162,25 @@ class DurableSession(SessionQueue):
         first = next(filter(None, map(self.queue.entries.get, self.progress.ready)), None)
         return None if first is None else first.run[2]
 
-    def find(self, publisher: str, sequence: int) -> dict[str, Any] | None:
-        """Describe a publication's unacknowledged notification for `kittiwake why`; None if there is none."""
-        for entry in self.queue.entries.newest_first():
-            if entry.sequence == sequence and entry.run[0] == publisher:
-                state = "sent" if entry.position in self.progress.flight else "waiting"
-                numbers = columns.unpack(columns.UINT32, entry.numbers)
-                return {"state": state, "taken_us": entry.run[2], "numbers": numbers, "position": entry.position}
-        for entry in reversed(self.paused.entries.values()):
-            if entry.sequence == sequence and entry.run[0] == publisher:
-                numbers = columns.unpack(columns.UINT32, entry.numbers)
-                return {"state": "waiting", "taken_us": entry.run[2], "numbers": numbers}
-        return None
-
     def push(self, chunk: Chunk, *, given: bool = False) -> Position:
         """Append notifications to the queue, and schedule them for writing to disk.
 
         Returns the position of the last one that can block its publisher, or 0 if none can. `given` flags the
         notifications as older than their subscription.
         """
-        entries = self._entries_of(chunk, given)
-        if self.paused.numbers:
-            entries = list(filter(self._split_off_paused, entries))
-        self.progress.writable_ready().extend(self.queue.push(entries))
-        # The stored window may be that of an ended connection. The other two change with a match.
-        if not self.progress.window or self.reservations.initials or self.residence.shared_matches:
+        told_under = fingerprint(self.receives or "") if chunk.facts else b""
+        entries = self.usage.messages.entries_of(chunk, told_under)
+        if given:
+            entries = Entries.of(entries.messages, [replace(one, given=True) for one in entries.envelopes])
+        if self.unread is not None and self.paused.numbers:
+            entries = self.unread.divert(entries)
+        positions = self.queue.push(entries)
+        self.progress.schedule(positions)
+        if self.reservations.initials or self.residence.shared_matches:  # the state has these, and a match changes them
             self._is_outdated = True
         self.journal.changed(self)
         self.trim()
-        examined = b""
-        for entry in reversed(entries):
-            if entry.numbers != examined and self.settlement.blocks(examined := entry.numbers):
-                return Position(entry.position)
-        return Position(0)
-
-    def _entries_of(self, chunk: Chunk, given: bool) -> list[OwedNotification]:
-        told_under = fingerprint(self.receives or "") if chunk.facts else b""
-        count, numbers = len(chunk.run) >> 2, chunk.numbers
-        first = numbers[: 4 * int.from_bytes(chunk.matches[:4], "little")]
-        if numbers == first * count and chunk.matches == chunk.matches[:4] * count:  # equal matches share one object
-            matches = [first] * count
-        else:
-            matches = columns.cut(numbers, [4 * one for one in array(columns.UINT32, chunk.matches)])
-        runs = map(chunk.runs.__getitem__, array(columns.UINT32, chunk.run))
-        fields = runs, array(columns.UINT64, chunk.sequence), matches, chunk.payloads(), repeat(given)
-        return list(map(OwedNotification, repeat(0), *fields, chunk.facts or repeat(None), repeat(told_under)))
-
-    def _split_off_paused(self, entry: OwedNotification) -> bool:
-        """Move a new notification's matches of paused subscriptions to their queue. Return whether others remain."""
-        entry.numbers, aside = self.paused.split(entry.numbers)
-        if aside:
-            self.paused.put(entry, aside)
-        return bool(entry.numbers)
+        return Position(self.settlement.last_blocking(positions, entries.envelopes))
 
     def space(self, number: int) -> int:
         """Return how many notifications a subscription can add without evicting any or delaying a publisher."""
@@ -223,10 +191,10 @@ class DurableSession(SessionQueue):
             return queue.space_to_half
         # With a connection, the unsent notifications must also stay within half of the limit at which publishers wait.
         head = self.progress.next_to_send()
-        if head is not None:
-            _, unsent_bytes = queue.extent(head, queue.next)
-            if 2 * unsent_bytes >= flow.queue_bytes:
-                return 0
+        if head is not None and not queue.entries.fit(
+            head.position, queue.next, len(queue), (flow.queue_bytes - 1) // 2
+        ):
+            return 0
         unsent = len(queue) - len(flight)
         return min(queue.space_to_half, (flow.queue_messages + 1) // 2 - unsent)
 
@@ -263,10 +231,7 @@ class DurableSession(SessionQueue):
         return Position(0 if self.settlement.reader is Reader.AWAY else self.queue.next - 1)
 
     def admits(self, position: Position) -> bool:
-        """Return whether the unsent notifications up to `position` are within the limit at which publishers wait.
-
-        The result can stay False slightly longer than necessary.
-        """
+        """Return whether the unsent notifications up to `position` are within the limit at which publishers wait."""
         if not self.may_block:
             return True
         if (reader := self.settlement.reader) is not Reader.CONNECTED:
@@ -275,8 +240,7 @@ class DurableSession(SessionQueue):
         is_short = self.queue.entries.count < flow.queue_messages and self.queue.bytes <= flow.queue_bytes
         if is_short or (head := self.progress.next_to_send()) is None:
             return True
-        messages, size = self.queue.extent(head, position)
-        return messages < flow.queue_messages and size <= flow.queue_bytes
+        return self.queue.entries.fit(head.position, position, flow.queue_messages, flow.queue_bytes)
 
     def take_drops(self) -> list[Dropped]:
         """Return the Dropped frames for the notifications removed since the last call."""
@@ -434,9 +398,10 @@ class DurableSession(SessionQueue):
         self.settlement.detach(is_expected=is_expected)
         self.settlement.narrow_all(self.redelivered_for)
         self.settlement.trim()
-        # The stored window only flags queued notifications after a crash, and is corrected when one is queued.
         if self.queue.entries or self.mqtt is None or self.awaits_return or self.journal.has_deferred(self):
             self.save()
+        else:  # the stored window only flags queued notifications after a crash, so the first one can correct it
+            self._is_outdated = True
 
     def take(self, guard: Guard | None = None) -> list[NotifyBatch]:
         """Return the notifications that may be sent now, one batch per frame, and mark them as in flight.
@@ -497,33 +462,32 @@ class DurableSession(SessionQueue):
 
     def gather(self) -> tuple[list[Write], _Receipt]:
         """Return the session's pending disk writes, and a receipt to pass to `on_disk` once they are done."""
-        queue = self.queue
-        if self.mqtt is not None and self.mqtt.closed:
+        queue, mqtt, upto = self.queue, self.mqtt, self.upto
+        if mqtt is not None and mqtt.closed:
             needed = self.settlement.unacknowledged_subscriptions()
-            self.mqtt.closed = {number: text for number, text in self.mqtt.closed.items() if number in needed}
-        out_of_order = queue.fresh_below_stored() if queue.unstored else []
-        upto = self.upto
-        appends = queue.appends()
-        writes: list[Write] = [*appends, *queue.discard(upto)]
+            mqtt.closed = {number: text for number, text in mqtt.closed.items() if number in needed}
+        out_of_order = list(queue.unstored.intersection(queue.unsaved_positions())) if queue.unstored else NO_LIST
+        has_exchanges = mqtt is not None and bool(mqtt.sent_range or mqtt.sent or mqtt.closed)
+        needs_state = self._is_outdated or has_exchanges or not queue.follows_from_segments(upto, self._saved_next)
+        writes = queue.gather(upto)
         if self.unread is not None:
             writes += self.paused.gather()
-        # A restart derives the positions from the segments if a single one is the whole queue. An empty queue needs
-        # only its next position.
-        if len(appends) == 1 and not queue.settled:
-            is_derivable = appends[0].first == upto + 1 and appends[0].last == queue.next - 1
-        else:
-            is_derivable = upto + 1 == queue.next == self._saved_next
-        has_exchanges = self.mqtt is not None and bool(self.mqtt.sent_range or self.mqtt.sent or self.mqtt.closed)
-        if self._is_outdated or not is_derivable or has_exchanges:
+        if needs_state:
+            # Exchanges end without a call of `save`, so a state that has any is outdated from the start.
             self._is_outdated, self._saved_next = has_exchanges, queue.next
             writes.append(SaveSession(self.number, msgspec.msgpack.encode(self.state(upto))))
+        if self.progress.has_unsaved_counts or self.usage.carried or self.usage.saved_carried:
+            writes += self._gather_counts()
+        return writes, _Receipt(queue.next - 1, self.progress.gather(), out_of_order, list(self.reservations.closed))
+
+    def _gather_counts(self) -> list[Write]:
         usage = self.usage
         usage.carried = min(usage.carried, usage.bytes)  # the exemption shrinks as the client catches up
-        if self.progress.has_unsaved_counts or usage.carried != usage.saved_carried:
-            self.progress.has_unsaved_counts, usage.saved_carried = False, usage.carried
-            counts = self.progress.deliveries | ({CARRIED: usage.carried} if usage.carried else {})
-            writes.append(SaveDeliveries(self.number, msgspec.msgpack.encode(counts)))
-        return writes, _Receipt(queue.next - 1, self.progress.gather(), out_of_order, list(self.reservations.closed))
+        if not self.progress.has_unsaved_counts and usage.carried == usage.saved_carried:
+            return []
+        self.progress.has_unsaved_counts, usage.saved_carried = False, usage.carried
+        counts = self.progress.deliveries | ({CARRIED: usage.carried} if usage.carried else {})
+        return [SaveDeliveries(self.number, msgspec.msgpack.encode(counts))]
 
     def state(self, upto: int) -> SavedState:
         queue, reservations, residence = self.queue, self.reservations, self.residence

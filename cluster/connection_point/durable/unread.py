@@ -2,10 +2,8 @@
 
 from collections.abc import Collection
 
-from msgspec.structs import replace
-
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
-from cluster.connection_point.durable.entries import OwedNotification
+from cluster.connection_point.durable.entries import Entries, OwedNotification
 from cluster.connection_point.durable.losses import QUOTA, Losses
 from cluster.connection_point.durable.paused_queue import PausedQueue
 from cluster.connection_point.durable.queue import UnsettledQueue
@@ -48,6 +46,18 @@ class UnreadSubscriptions:
                     moved += 1
         return moved
 
+    def divert(self, entries: Entries) -> Entries:
+        """Put new notifications' matches of paused subscriptions into their queue, and return the other matches."""
+        messages, envelopes = [], []
+        for message, envelope in zip(entries.messages, entries.envelopes, strict=True):
+            active, aside = self._paused.split(envelope.numbers)
+            if aside:
+                self._paused.put(OwedNotification(0, message, envelope), aside)
+            if active:
+                messages.append(message)
+                envelopes.append(envelope.narrowed(active) if aside else envelope)
+        return Entries.of(messages, envelopes)
+
     def trim_for_merge(self) -> None:
         """Drop the oldest notifications of paused subscriptions, so that resuming them cannot exceed the quota."""
         self._paused.trim(len(self._queue), self._queue.bytes, self._lose)
@@ -57,17 +67,18 @@ class UnreadSubscriptions:
 
     def _lose(self, entry: OwedNotification) -> None:
         self._losses.record_loss(entry, QUOTA, sent=False)
+        self._settlement.changed()
 
     def _take_back(self, numbers: Collection[int]) -> int:
         """Move the notifications of these paused subscriptions back to the queue, and return their number."""
         if not numbers:
             return 0
         resumed = self._paused.take_out(numbers)
-        for paused, matching, again in resumed:
-            entry = replace(paused, numbers=matching)
-            self._progress.writable_ready().extend(self._queue.push([entry]))
-            if again:
-                self._progress.flag_redelivery(entry.position)
+        for paused, matching in resumed:
+            positions = self._queue.push(Entries.of([paused.message], [paused.envelope.narrowed(matching)]))
+            self._progress.schedule(positions)
+            if paused.envelope.again:
+                self._progress.flag_redelivery(positions.start)
         return len(resumed)
 
     def remove_duplicates(self) -> None:

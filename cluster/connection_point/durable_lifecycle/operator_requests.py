@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from cluster.config.sinks import SESSION_VARIABLE, sink_of
-from cluster.connection_point.durable.entries import OwedNotification
+from cluster.connection_point.durable.entries import Entries, envelope_of
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.journal import DeadLetter
 from cluster.connection_point.queue.deduplication import inherit_marks
@@ -90,9 +90,9 @@ def _queue_again(session: Session, letter: ResentLetter) -> str:
     if not durable.queue.half_empty:
         return "queue_full"  # a resent notification must not evict others
     run, packed = (letter.publisher, letter.instance, letter.time_us), columns.pack(columns.UINT32, numbers)
-    entry = OwedNotification(0, run, letter.sequence, packed, payload, facts=letter.rule_facts)
-    entry.told_under = fingerprint(durable.receives or "") if entry.facts else b""
-    durable.progress.writable_ready().extend(durable.queue.push([entry]))
+    envelope = envelope_of(packed, letter.rule_facts, fingerprint(durable.receives or "") if letter.rule_facts else b"")
+    messages = durable.usage.messages.add([(run, letter.sequence, payload)])
+    durable.progress.schedule(durable.queue.push(Entries.of(messages, [envelope])))
     durable.save()
     return "resent"
 

@@ -11,18 +11,22 @@ the publication's attributes are not known here and evaluation would take proces
 
 import base64
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, cast
+from itertools import chain
+from typing import TYPE_CHECKING
 
 import msgspec
 
+from cluster.connection_point.journal import ASIDE
 from cluster.connection_point.queue.recent import Recent, columns_of, look
 from cluster.language.context import names_in
 from cluster.messages import Explain, Explained, subscription_id
 from cluster.messages.documents import NotificationFacts, PublisherFacts, SubscriberFacts, SubscriptionFacts, WhyFacts
 from cluster.rules.skips import Skip
+from cluster.wire.columns import UINT32, unpack
 from cluster.wire.results import publisher_of
 
 if TYPE_CHECKING:
+    from cluster.connection_point.durable.session import DurableSession
     from cluster.connection_point.state.records import Connection, Session
 
 
@@ -130,10 +134,24 @@ def _rule_facts(request: Explain, session: Session, now_us: int) -> Notification
     return facts | {"detail": outcome}
 
 
+def _durable_notification(request: Explain, durable: DurableSession) -> NotificationFacts | None:
+    for entry in chain(durable.queue.entries.newest_first(), reversed(durable.paused.entries.values())):
+        if entry.sequence == request.sequence and entry.run[0] == request.publisher:
+            facts: NotificationFacts = {
+                "state": "sent" if entry.position in durable.progress.flight else "waiting",
+                "taken_us": entry.run[2],
+                "numbers": unpack(UINT32, entry.numbers),
+            }
+            if entry.position < ASIDE:  # a paused notification has no position
+                facts["position"] = entry.position
+            return facts
+    return None
+
+
 def _notification(request: Explain, recent: Recent, session: Session) -> NotificationFacts | None:
     """Return the notification's state (waiting, sent, consumed or dropped), or None if there is no trace of it."""
     if session.durable is not None:
-        return cast(NotificationFacts | None, session.durable.find(request.publisher, request.sequence))
+        return _durable_notification(request, session.durable)
     for chunk in session.outbox.waiting():
         found = look(columns_of(chunk), request.publisher, request.sequence)
         if found is not None:

@@ -26,7 +26,7 @@ import msgspec
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.durable import moving
-from cluster.connection_point.durable.entries import StoredNotification
+from cluster.connection_point.durable.formats import StoredNotification
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.handover import STEP_MS

@@ -8,9 +8,10 @@ from collections.abc import Iterator
 
 from cluster.config import Config, Durable, Flow
 from cluster.config.sinks import sink_of
-from cluster.connection_point.durable.queue import SharedUsage
-from cluster.connection_point.durable.restoring import restore_session
+from cluster.connection_point.durable.message_store import MessageStore
+from cluster.connection_point.durable.restoring import restore_sessions
 from cluster.connection_point.durable.session import DurableSession
+from cluster.connection_point.durable.usage import SharedUsage
 from cluster.connection_point.journal import EndSession, Journal, Recovered
 from cluster.connection_point.state.counters import decrement
 from cluster.quota import may_take, with_reserve
@@ -25,7 +26,8 @@ class ResidentSessions:
     def __init__(self, config: Config) -> None:
         self.journal = Journal()
         """The journal for all disk writes of the connection point."""
-        self.usage = SharedUsage()
+        self.messages = MessageStore(self.journal)
+        self.usage = SharedUsage(self.messages)
         self.refused = 0
         """How many logins were refused for lack of space for a session."""
         self.partitions: dict[str, DurableSession] = {}
@@ -72,8 +74,7 @@ class ResidentSessions:
 
     def restore(self, recovered: Recovered) -> list[DurableSession]:
         """Restore the sessions from disk after a restart. Return them all, including those that were moving here."""
-        for saved in recovered.sessions:
-            session = restore_session(saved, self.journal, self.usage, *self._limits())
+        for session in restore_sessions(recovered, self.journal, self.usage, *self._limits()):
             if not session.residence.is_arriving:
                 self._add(session)
             else:

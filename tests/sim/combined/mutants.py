@@ -9,7 +9,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from cluster import messages
-from cluster.connection_point.durable.entries import NotifyBatch
+from cluster.connection_point.durable.batches import NotifyBatch
 from cluster.connection_point.journal import RemoveRetained, RemoveRule
 from cluster.connection_point.queue.chunk import joined
 from cluster.language.normal import OneOf

@@ -5,9 +5,10 @@ import struct
 import msgpack
 
 from cluster.config import Durable, Flow
-from cluster.connection_point.durable.queue import SharedUsage
-from cluster.connection_point.durable.restoring import restore_session
+from cluster.connection_point.durable.message_store import MessageStore
+from cluster.connection_point.durable.restoring import restore_sessions
 from cluster.connection_point.durable.session import DurableSession
+from cluster.connection_point.durable.usage import SharedUsage
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.queue.outbox import Chunk
@@ -40,7 +41,7 @@ class Home:
         self.flow = flow or Flow()
         self.disk = SessionDisk()
         self.journal = Journal()
-        self.room = SharedUsage()
+        self.room = SharedUsage(MessageStore(self.journal))
         self.session = self._fresh()
         self.session.save_subscription(0, HeldSubscription("a > 1", parse_policy(policy), b"normal"))
         self.journal.changed(self.session)
@@ -68,9 +69,9 @@ class Home:
 
     def crash(self) -> None:
         self.disk.crash()
-        self.journal, self.room = Journal(), SharedUsage()
-        (saved,) = self.disk.read().sessions
-        self.session = restore_session(saved, self.journal, self.room, self.config, self.flow, 4096)
+        self.journal = Journal()
+        self.room = SharedUsage(MessageStore(self.journal))
+        (self.session,) = restore_sessions(self.disk.read(), self.journal, self.room, self.config, self.flow, 4096)
 
     def attach(self, window: int = 10) -> None:
         self.session.attach(window, 1)

@@ -85,8 +85,7 @@ def _check_unsettled(queue: UnsettledQueue) -> None:
     assert queue.bytes == sum(entry.size for entry in queue.entries.values())
     assert list(queue.entries) == sorted(queue.entries), "positions ascend"
     assert not any(position in queue.settled for position in queue.entries)
-    entries = list(queue.entries.values())
-    assert [entry.count for entry in entries] == sorted(entry.count for entry in entries)
+    assert queue.bytes == sum(one.size for one in queue.entries._ranges)
     queue.settled.check()
 
 
@@ -109,7 +108,6 @@ def _check_progress(progress: DeliveryProgress) -> None:
 def _check_paused(paused: PausedQueue) -> None:
     assert paused.bytes == sum(entry.size for entry in paused.entries.values())
     assert list(paused.entries) == sorted(paused.entries)
-    assert paused.again <= paused.entries.keys()
     for entry in paused.entries.values():
         assert (paused.numbers | paused._closed).issuperset(unpack(UINT32, entry.numbers))
 

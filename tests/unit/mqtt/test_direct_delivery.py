@@ -6,9 +6,11 @@ import pytest
 
 from cluster.config import Config, Flow
 from cluster.connection_point.client_requests import ClientRequests
-from cluster.connection_point.durable.entries import NotifyBatch
-from cluster.connection_point.durable.queue import SharedUsage
-from cluster.connection_point.durable.restoring import restore_session
+from cluster.connection_point.durable.batches import NotifyBatch
+from cluster.connection_point.durable.formats import StoredNotification
+from cluster.connection_point.durable.message_store import MessageStore
+from cluster.connection_point.durable.restoring import restore_sessions
+from cluster.connection_point.durable.usage import SharedUsage
 from cluster.connection_point.journal import Journal
 from cluster.helpers import fast_paths
 from cluster.messages import (
@@ -107,11 +109,12 @@ def test_the_fast_encoder_changes_nothing_that_a_persistent_session_gets(monkeyp
 
 def stored_queues(fleet):
     """Return the positions, notifications and exchanges that a restart would find."""
-    found, config = [], Config()
-    for saved in fleet.assembly.session_disks[fleet.peer].read().sessions:
-        session = restore_session(saved, Journal(), SharedUsage(), config.durable, config.flow, 1 << 20)
+    found, config, journal = [], Config(), Journal()
+    recovered, usage = fleet.assembly.session_disks[fleet.peer].read(), SharedUsage(MessageStore(journal))
+    for session in restore_sessions(recovered, journal, usage, config.durable, config.flow, 1 << 20):
         session.mqtt.list_range()
-        found.append((session.upto, session.queue.next, list(session.queue.entries.values()), session.mqtt))
+        queued = [(one.position, StoredNotification.of(one)) for one in session.queue.entries.values()]
+        found.append((session.upto, session.queue.next, queued, session.mqtt))
     return found
 
 

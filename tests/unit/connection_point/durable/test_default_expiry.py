@@ -4,11 +4,12 @@ import msgspec
 import pytest
 
 from cluster.config import Config, Durable, config_from
-from cluster.connection_point.durable.queue import SharedUsage
-from cluster.connection_point.durable.restoring import restore_session
+from cluster.connection_point.durable.message_store import MessageStore
+from cluster.connection_point.durable.restoring import restore_sessions
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable.state import SavedState
-from cluster.connection_point.journal import Journal, SavedSession
+from cluster.connection_point.durable.usage import SharedUsage
+from cluster.connection_point.journal import Journal, Recovered, SavedSession
 from cluster.messages import Tick
 from cluster.wire.mqtt_state import MqttState
 from tests.support.cluster.connection_point import START_MS
@@ -45,8 +46,9 @@ def test_a_lower_limit_is_also_the_default():
     ],
 )
 def test_a_session_that_was_stored_with_the_former_default_gets_todays(fields, stored_s, mqtt, config, expected_s):
-    surroundings = Journal(), SharedUsage(), config, Config().flow, 1 << 20
+    surroundings = Journal(), SharedUsage(MessageStore(Journal())), config, Config().flow, 1 << 20
     session = DurableSession(1, "lab", *surroundings)
     session.expires_s, session.mqtt = stored_s, mqtt
     state = msgspec.msgpack.encode(msgspec.structs.astuple(session.state(0))[:fields])
-    assert restore_session(SavedSession(1, state, b"", [], []), *surroundings).expires_s == expected_s
+    (restored,) = restore_sessions(Recovered([SavedSession(1, state, b"", [], [])], [], [], []), *surroundings)
+    assert restored.expires_s == expected_s

@@ -28,13 +28,14 @@ def _queues_grow_after_the_check(monkeypatch):
 async def publish(local, numbers):
     async with local.connect("p") as publisher:
         for n in numbers:
-            await publisher.publish({"n": n, "text": "x" * 10_000})
+            for name in ("stays", "moves"):  # equal messages would be shared, and count once
+                await publisher.publish({"n": n, "to": name, "text": "x" * 10_000})
 
 
 async def fill_and_move(local):
     for slot, name in enumerate(("stays", "moves")):
         async with durable(local, name, connection_point=slot) as client:
-            await client.subscribe("n >= 0")
+            await client.subscribe(f'to == "{name}"')
     await publish(local, range(10))
     await local.admin.scale(connection_points=1)
 
@@ -53,7 +54,7 @@ async def test_nothing_is_dropped_on_arrival_or_by_later_publications_or_a_resta
             async with durable(local, name) as client:
                 assert [n for n, _ in await take(await client.take_up(0), 14)] == list(range(14))
         usage = machine_of(local, HOME).parts.resident_sessions.usage
-        await until(lambda: 0 < usage.bytes == usage.carried < 11_000)  # the last ones are not acknowledged
+        await until(lambda: 0 < usage.messages.bytes == usage.carried < 11_000)  # the last ones are not acknowledged
 
 
 @conversation

@@ -20,7 +20,7 @@ from actors.broker.uplink.outbox_file import OutboxFile
 from actors.tools.backup.archive import BackupError
 from actors.tools.backup.making import make_backup
 from actors.tools.backup.restoring import restore_backup
-from cluster.connection_point.durable.entries import StoredNotification
+from cluster.connection_point.durable.formats import StoredNotification
 from cluster.connection_point.durable.state import SavedState, decode_state
 from cluster.connection_point.journal import (
     Append,
