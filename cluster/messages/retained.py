@@ -84,6 +84,10 @@ class WithdrawnRetained(msgspec.Struct, frozen=True, array_like=True, tag_field=
 
     If the request named no instances, these are all that the sender knew.
     """
+    notices: list[bytes] = []
+    """The removal notices of those publications, which the requester publishes if an uplink has asked for them."""
+    is_watched: bool = False
+    """Whether the sender knows of such an uplink."""
 
 
 class TakeRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=5, gc=False):

@@ -1,16 +1,16 @@
 """Let an uplink see which publications are retained, and when a retained one is withdrawn (`valid.forwarded`).
 
-An MQTT message shows both in its content. For other publications, the connection point that accepts them adds a mark.
+An MQTT message shows both in its content. To other publications, the connection points add a mark.
 Like the key attributes of a condition's result (`results.py`), the mark is text in the content attribute that is no
 valid content, so every reader removes it, including released SDKs.
 
-The withdrawal of a key becomes a publication from WITHDRAWALS. As with a condition's results, only the subscriptions
-that name the attribute `condition` receive it.
+Two notices report a withdrawal. Both are addressed like the result of a shared rule: only a filter that requires the
+hidden SHARED_ATTRIBUTE receives them, so no ordinary subscriber, rule or sink does.
 
-Neither that notice nor an empty MQTT message has the attributes that a role or a filter tests. So a removed publication
-is also reported by a *removal notice*, which has exactly its attributes and SHARED_ATTRIBUTE. A role therefore admits
-the notice only if it admits the publication. The notice is addressed like the result of a shared rule: only a filter
-that requires that hidden attribute receives it, so no ordinary subscriber, rule or sink does.
+* A *withdrawal notice* names only a key. It is published even if nothing was removed, so a request that is repeated
+  after a crash still reaches the uplink. No role can test it, so only users who may receive everything get it.
+* A *removal notice* has exactly the attributes of the removed publication, which an empty MQTT message lacks too.
+  A role or a filter therefore admits the notice only if it admits the publication.
 """
 
 from collections.abc import Mapping
@@ -19,11 +19,11 @@ from typing import Any, Final
 import msgspec
 
 from cluster.wire.content import CONTENT
-from cluster.wire.results import NAME_ATTRIBUTE, PER_SEPARATOR, PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX
+from cluster.wire.results import PER_SEPARATOR, PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX
 
-WITHDRAWN: Final = "$withdrawn"  # the condition name in a withdrawal notice
-WITHDRAWALS: Final = PUBLISHER_PREFIX + WITHDRAWN  # its publisher
-WITHDRAWALS_FILTER: Final = f'{NAME_ATTRIBUTE} == "{WITHDRAWN}"'
+WITHDRAWN: Final = "$withdrawn"  # the value of SHARED_ATTRIBUTE in a withdrawal notice
+WITHDRAWALS: Final = PUBLISHER_PREFIX + SHARED_PREFIX + WITHDRAWN  # its publisher
+WITHDRAWALS_FILTER: Final = f'`{SHARED_ATTRIBUTE}` == "{WITHDRAWN}"'
 WITHDRAWN_BY: Final = "client"  # its attribute with the id of the withdrawing client
 REMOVED: Final = "$removed"  # starts the value of SHARED_ATTRIBUTE in a removal notice
 REMOVALS: Final = PUBLISHER_PREFIX + SHARED_PREFIX + REMOVED  # its publisher
@@ -63,7 +63,7 @@ def retention_of(attributes: Mapping[str, Any]) -> tuple[str, int]:
 def withdrawal_notice(key: str, client_id: str) -> bytes:
     """Return the publication that reports that a client has withdrawn a key."""
     mark = f"{PER_SEPARATOR}{_MARK}0 {key.encode().hex()}"
-    return _encode({CONTENT: mark, NAME_ATTRIBUTE: WITHDRAWN, WITHDRAWN_BY: client_id})
+    return _encode({CONTENT: mark, SHARED_ATTRIBUTE: WITHDRAWN, WITHDRAWN_BY: client_id})
 
 
 def removal_notice(key: str, origin: tuple[str, int, int], publication: bytes) -> bytes:

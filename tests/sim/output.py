@@ -13,7 +13,7 @@ from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.testing.matched_disk import MatchedDisk
 from tests.sim import checker
 from tests.sim.client import Client, Publication, Session, require
-from tests.support.cluster.contents import matched_rows
+from tests.support.cluster.contents import matched_rows, unmarked
 
 Name = tuple[str, int, int]
 
@@ -48,7 +48,8 @@ def check_output(
     for slot, offset, row in matched_rows(disk):
         name = row.run.publisher, row.run.instance, row.sequence
         publication = known.get(name)
-        require(publication is not None and row.payload == publication.packed, f"row {slot}/{offset}: {name}, unknown")
+        is_known = publication is not None and unmarked(row.payload) == publication.packed
+        require(is_known, f"row {slot}/{offset}: {name}, unknown")
         assert publication is not None, "for the type checker"
         label = f"#{publication.number}"
         require(publication.attributes is not None, f"row {slot}/{offset}: {label}, which is refused")

@@ -50,7 +50,8 @@ def withdrawn_before_saved(replace: Replace) -> None:
 
     def withdrawn(self: RetainedService, one: Any) -> None:
         if one.instances is None and one.found:
-            self._start_withdrawal(one.connection, one.request, one.publisher, sorted(one.found), one.sequence, set())
+            one.instances = sorted(one.found)
+            self._start_withdrawal(one)
         else:
             self._withdrawn(one.connection, one.request)
 

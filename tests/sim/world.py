@@ -71,6 +71,7 @@ from tests.sim.references import CheckedAssembly
 from tests.sim.scaling import Scaling
 from tests.sim.trace import Trace
 from tests.support.cluster.clocks import origins
+from tests.support.cluster.contents import unmarked
 from tests.support.cluster.invariants import check_retained_store
 
 TICK_MS = 50
@@ -430,7 +431,7 @@ class World:
             columns.u32(deliver.sessions).tolist(), columns.u32(deliver.notifications).tolist(), strict=True
         ):
             for _ in range(count):
-                self._hand(slot, session, packed[next(publication)])
+                self._hand(slot, session, unmarked(packed[next(publication)]))
 
     def _hand(self, slot: int, session: int, packed: bytes) -> None:
         self.handed.add((slot, session, self._by_bytes[packed].number))
@@ -586,7 +587,7 @@ class World:
 
     def published(self, packed: bytes) -> Publication:
         """Return the publication with these bytes, whoever has sent it."""
-        publication = self._by_bytes.get(packed)
+        publication = self._by_bytes.get(unmarked(packed))
         require(publication is not None, f"a notification of what nobody has published: {packed!r}")
         assert publication is not None, "for the type checker"
         return publication

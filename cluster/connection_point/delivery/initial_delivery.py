@@ -23,6 +23,7 @@ from cluster.connection_point.queue.interface import SessionQueue
 from cluster.connection_point.retained.initial import Initial, frame_of
 from cluster.connection_point.retained.searches import PAGE_MESSAGES
 from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.retained.uplink_marks import UplinkMarks
 from cluster.connection_point.rules.audience import addressed_retained
 from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.counters import Counters
@@ -57,6 +58,7 @@ class InitialDelivery:
         rule_runner: RuleRunner,
     ) -> None:
         self._limits = config.client_limits
+        self._uplink_marks = UplinkMarks(config)
         self._table = table
         self._out = out
         self._counters = counters
@@ -211,7 +213,8 @@ class InitialDelivery:
             return is_plain and session.permission.admits(message)
 
         limits, wanted = self._limits, _wanted(session, initial)
-        return initial.take(most, limits.frame_bytes // 2, wanted, takes_original, limits.string_bytes)
+        chosen, skipped = initial.take(most, limits.frame_bytes // 2, wanted, takes_original, limits.string_bytes)
+        return self._uplink_marks.for_subscriber(chosen, is_forwarder=is_forwarder(session)), skipped
 
     def _mark(self, queue: SessionQueue, publications: Collection[RetainedPublication]) -> dict[Key, None]:
         """Advance the deduplication watermarks past the fully delivered publications, and return their publishers.

@@ -39,6 +39,7 @@ from cluster.connection_point.queue.recent import Recent
 from cluster.connection_point.retained.in_flight import RecentValues
 from cluster.connection_point.retained.replacing import Permits
 from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.retained.uplink_marks import UplinkMarks
 from cluster.connection_point.routing.forwarder import Forwarder
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
@@ -60,7 +61,6 @@ from cluster.users.publishing_rights import decode_values
 from cluster.wire import columns, frames
 from cluster.wire.frames import KEY_BYTES, UNTIL_UNPUBLISHED
 from cluster.wire.results import KEY_PREFIX, publisher_of
-from cluster.wire.retention import marked
 from cluster.wire.split import is_split, publications_of, reading_count
 
 NO_CONNECTION = 1 << 62
@@ -102,7 +102,7 @@ class PublicationIntake:
         self._payloads = payloads
         self._limits = config.client_limits
         self._flow = config.flow
-        self._marks_retained = config.valid.forwarded
+        self._uplink_marks = UplinkMarks(config)
         self._stores = config.output.path is not None
         self._clock = clock
         self._membership = membership
@@ -226,11 +226,11 @@ class PublicationIntake:
             lengths, payload = self._refuse_all(session, run, _NOT_SPLIT)
         elif session.permission.must_check(payload) or may_imitate(payload, session.client_id):
             lengths, payload = self.authorized(session, first, lengths, payload)
-        if frame.valid_for_ms and self._marks_retained and not publications.is_mqtt:
-            lengths, payload = self._with_uplink_marks(session, frame, lengths, payload)
         # `size` is still that of the client's payload, because the acknowledgement must return the credit that was
         # taken.
         taken = (run, lengths, payload, size)
+        if frame.valid_for_ms and not publications.is_mqtt and self._uplink_marks.apply_to(session.client_id):
+            taken = (run, *self._with_uplink_marks(session, frame, lengths, payload), size)
         publications.unacknowledged.append(taken)
         self._counters["accepted"] += count
         self._counters["mqtt_messages"] += publications.is_mqtt
@@ -288,10 +288,10 @@ class PublicationIntake:
         self, session: Session, frame: frames.Publish, lengths: bytes, payload: bytes
     ) -> tuple[bytes, bytes]:
         """Return the lengths and payload of retained messages with the marks that an uplink needs."""
-        pieces, limits = columns.cut(payload, columns.unpack(columns.UINT32, lengths)), self._limits
+        pieces = columns.cut(payload, columns.unpack(columns.UINT32, lengths))
         keys = [session.permission.replacing_key(key, is_mqtt=False) for key in frame.keys] or [""] * len(pieces)
         pieces = [
-            marked(piece, for_ms, key, attributes_max=limits.attributes, string_bytes=limits.string_bytes)
+            self._uplink_marks.marked(piece, for_ms, key)
             for piece, key, for_ms in zip(pieces, keys, _times_to_live_ms(frame, len(pieces)), strict=True)
         ]
         return columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces)

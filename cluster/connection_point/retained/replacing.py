@@ -144,7 +144,7 @@ class Replacing:
         """Whether this process has ever sent its retained messages to a peer."""
         self.withdrawals = 0  # the number of incomplete claims that withdraw a key
         self.is_watched = False
-        """Whether an uplink has asked for removal notices, here or at a peer that has answered FindKeys.
+        """Whether an uplink has asked for removal notices, here or at a peer that has answered a withdrawal or a claim.
 
         It is never reset, because a needless notice does no harm. A cluster without uplinks publishes none.
         """

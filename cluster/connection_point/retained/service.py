@@ -70,6 +70,7 @@ class Withdrawal:
     sequence: int
     found: set[int]
     waiting: set[int]  # the slots that have yet to reply
+    notices: list[bytes]  # the removal notices that wait until a reply names an uplink
 
 
 class RetainedService:
@@ -265,7 +266,7 @@ class RetainedService:
         self.replacing.restart_queries(self._peers.others)
         withdrawals, self._withdrawals = self._withdrawals, {}
         for one in withdrawals.values():
-            self._start_withdrawal(one.connection, one.request, one.publisher, one.instances, one.sequence, one.found)
+            self._start_withdrawal(one)
         self.handover.restart()
 
     def _send_when_written(self, slot: int, content: AboutRetained) -> None:
@@ -281,7 +282,7 @@ class RetainedService:
     def unpublish(self, connection: int, request: int, publisher: str, instance: int | None, sequence: int) -> None:
         """Withdraw a publication cluster-wide, then add the reply to `withdrawn`. An instance of None means any."""
         instances = None if instance is None else [instance]
-        self._start_withdrawal(connection, request, publisher, instances, sequence, set())
+        self._start_withdrawal(Withdrawal(connection, request, publisher, instances, sequence, set(), set(), []))
 
     def unpublish_key(
         self, connection: int, request: int, key: str, permits: Permits | None, *, is_mqtt: bool = False, by: str = ""
@@ -308,7 +309,7 @@ class RetainedService:
             # Each notice for uplinks wraps `reply`, so the client is answered once those notices are acknowledged.
             reply = partial(self._when_written, partial(self._withdrawn, connection, answer))
             if report is not None and not isinstance(answer, Refused):
-                if self._settings.forwarded and not is_mqtt:  # an empty MQTT message is its own notice
+                if self._reports_withdrawals and not is_mqtt:  # an empty MQTT message is its own notice
                     reply = partial(report, WITHDRAWALS, withdrawal_notice(key, by), reply)
                 if removed and self.replacing.is_watched:
                     last = max(removed, key=lambda one: one.version)
@@ -322,24 +323,40 @@ class RetainedService:
 
         self.replacing.claim({key: NOBODY}, permits=check if permits or report else None, deny=deny, done=done)
 
-    def _report_removal(self, origin: EntryId, entry: RetainedEntry) -> None:
-        """Report a publication that is withdrawn by its sequence number, which only the SDK can do."""
-        if self.report is not None and self._settings.forwarded and origin[0] != ACKNOWLEDGER:
-            for notice in _removal_notices(entry.key, origin, entry.payload):
-                self.report(REMOVALS, notice, None)
+    @property
+    def _reports_withdrawals(self) -> bool:
+        """Whether the SDK's withdrawals are published for uplinks. By default, only once an uplink has asked."""
+        return self.replacing.is_watched if self._settings.forwarded is None else self._settings.forwarded
 
-    def _start_withdrawal(
-        self, connection: int, request: int, publisher: str, instances: list[int] | None, sequence: int, found: set[int]
-    ) -> None:
-        found = found | set(self.store.withdraw(publisher, instances, sequence, self._report_removal))
-        others = set(self._peers.others)
-        one = Withdrawal(connection, request, publisher, instances, sequence, found, others)
-        if not others:
+    def _withdraw(self, publisher: str, instances: list[int] | None, sequence: int) -> tuple[list[int], list[bytes]]:
+        """Withdraw by sequence number, which only the SDK can do. Return the instances, and the unpublished notices."""
+        notices: list[bytes] = []
+
+        def removed(origin: EntryId, entry: RetainedEntry) -> None:
+            if publisher != ACKNOWLEDGER:
+                notices.extend(_removal_notices(entry.key, origin, entry.payload))
+
+        return self.store.withdraw(publisher, instances, sequence, removed), self._report_removals(notices)
+
+    def _report_removals(self, notices: list[bytes]) -> list[bytes]:
+        """Publish removal notices, or return them if no uplink is known yet. A peer's reply may still name one."""
+        if self.report is None or not self._reports_withdrawals:
+            return notices
+        for notice in notices:
+            self.report(REMOVALS, notice, None)
+        return []
+
+    def _start_withdrawal(self, one: Withdrawal) -> None:
+        found, notices = self._withdraw(one.publisher, one.instances, one.sequence)
+        one.found.update(found)
+        one.notices += notices
+        one.waiting = set(self._peers.others)
+        if not one.waiting:
             self._continue_withdrawal(one)
             return
         query = self._peers.new_number()
         self._withdrawals[query] = one
-        self._peers.send_all(sorted(others), WithdrawRetained(query, publisher, instances, sequence))
+        self._peers.send_all(sorted(one.waiting), WithdrawRetained(query, one.publisher, one.instances, one.sequence))
 
     def _continue_withdrawal(self, withdrawal: Withdrawal) -> None:
         """Continue an unpublish request after all peers have replied.
@@ -347,10 +364,8 @@ class RetainedService:
         If the request named no publisher instance and some were found, repeat it for those. Otherwise finish it.
         """
         if withdrawal.instances is None and withdrawal.found:
-            instances = sorted(withdrawal.found)
-            self._start_withdrawal(
-                withdrawal.connection, withdrawal.request, withdrawal.publisher, instances, withdrawal.sequence, set()
-            )
+            withdrawal.instances = sorted(withdrawal.found)
+            self._start_withdrawal(withdrawal)
         else:
             self._when_written(partial(self._withdrawn, withdrawal.connection, Done(withdrawal.request)))
 
@@ -365,11 +380,15 @@ class RetainedService:
             case FindRetained() | FoundRetained() | RetainedSearches():
                 self.searches.received(sender, content)
             case WithdrawRetained(query, publisher, instances, sequence):
-                withdrawn = self.store.withdraw(publisher, instances, sequence, self._report_removal)
-                self._send_when_written(sender, WithdrawnRetained(query, withdrawn))
-            case WithdrawnRetained(query, instances):
+                withdrawn, notices = self._withdraw(publisher, instances, sequence)
+                self._send_when_written(sender, WithdrawnRetained(query, withdrawn, notices, self.replacing.is_watched))
+            case WithdrawnRetained(query, instances, notices, is_watched):
+                self.replacing.is_watched |= is_watched
                 withdrawal = self._withdrawals.get(query)
-                if withdrawal is not None:
+                if withdrawal is None:  # the request was restarted, and the peer has nothing left to report
+                    self._report_removals(notices)
+                else:
+                    withdrawal.notices = self._report_removals(withdrawal.notices + notices)
                     withdrawal.found.update(instances)
                     withdrawal.waiting.discard(sender)
                     if not withdrawal.waiting:

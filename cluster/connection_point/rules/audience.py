@@ -40,6 +40,7 @@ from cluster.wire import columns
 from cluster.wire.columns import UINT32
 from cluster.wire.reserved import CHANGE_ATTRIBUTES, RECORD_ATTRIBUTES
 from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX
+from cluster.wire.retention import WITHDRAWALS
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _NAME_BYTES = NAME_ATTRIBUTE.encode()
@@ -161,6 +162,8 @@ def _is_for(session: Session, number: int, publisher: str, payload: bytes, *, is
         return True
     if held is None or held.normal_form is None or _NAME_BYTES not in held.normal_form:
         return False
+    if publisher == WITHDRAWALS and not session.permission.unrestricted_receive:
+        return False  # a role such as `missing patient` would admit it, and so reveal a patient's key
     if session.permission.names_conditions and not is_shared:
         # The normal form includes the permission, so it names the attribute even if the client's filter does not.
         return asks_for(_own_filter(session, number), _attributes(payload)) and session.permission.admits(payload)

@@ -104,7 +104,7 @@ async def test_roles_and_rules_guard_the_border_and_a_cut_with_a_restart_loses_n
 @conversation
 async def test_only_readings_that_always_cross_stay_retained(tmp_path):
     async with (
-        edge_broker(tmp_path / "madrid", valid={"forwarded": True}) as madrid,
+        edge_broker(tmp_path / "madrid") as madrid,
         edge_broker(tmp_path / "valencia") as valencia,
         connect(madrid.url) as station,
         connect(valencia.url) as ana,

@@ -8,7 +8,7 @@ from cluster.language import parse
 from cluster.testing import LocalCluster
 from cluster.uplink.settings import BrokerSettings
 from cluster.wire.results import SHARED_ATTRIBUTE
-from cluster.wire.retention import REMOVALS, REMOVALS_FILTER
+from cluster.wire.retention import REMOVALS, REMOVALS_FILTER, WITHDRAWALS, WITHDRAWALS_FILTER
 from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.brokers.gateway import gateway
 from tests.support.brokers.links import linked, publish, retained_at, subscribed
@@ -21,7 +21,7 @@ STATION = {"publish": "all", "receive": "all"}
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("forwarded", [False, True])
+@pytest.mark.parametrize("forwarded", [None, False, True])
 @conversation
 async def test_withdrawals_cross_although_the_role_tests_attributes(tmp_path, forwarded):
     (tmp_path / "home").mkdir()
@@ -29,7 +29,7 @@ async def test_withdrawals_cross_although_the_role_tests_attributes(tmp_path, fo
     role = {"receive": 'kind == "air" and (missing condition or condition == "good")'}
     write_users(tmp_path / "home", air=role, station=STATION)
     async with (
-        edge_broker(tmp_path / "home", valid={"forwarded": forwarded}) as home,
+        edge_broker(tmp_path / "home", valid={} if forwarded is None else {"forwarded": forwarded}) as home,
         edge_broker(tmp_path / "city") as city,
         connect(home.url, user="station", password="station") as station,
     ):
@@ -42,7 +42,7 @@ async def test_withdrawals_cross_although_the_role_tests_attributes(tmp_path, fo
             await station.publish({"kind": "air"}, valid_for=600, key="by key")
             sequence = await station.publish({"kind": "air"}, valid_for=600, key="by sequence")
             await until(lambda: link.forward.status().sent == 5)
-            assert retained_at(city) == (5 if forwarded else 3)
+            assert retained_at(city) == (3 if forwarded is False else 5)
             await station.unpublish(key="by key")
             await station.unpublish(sequence)
             for topic in payloads:
@@ -63,7 +63,7 @@ async def test_a_notice_reaches_only_a_filter_that_asks_for_it_and_a_role_that_a
     }
     write_users(tmp_path, **roles)
     async with (
-        edge_broker(tmp_path, valid={"forwarded": True}) as home,
+        edge_broker(tmp_path) as home,
         connect(home.url, user="station", password="station") as station,
         connect(home.url, user="air", password="air") as air,
         connect(home.url, user="water", password="water") as water,
@@ -83,18 +83,19 @@ async def test_a_notice_reaches_only_a_filter_that_asks_for_it_and_a_role_that_a
             assert "last" in (await take(subscription, 1))[0].attributes
 
 
+@pytest.mark.parametrize("by_key", [True, False])
 @conversation
-async def test_notices_start_when_an_uplink_asks_for_them_at_any_connection_point():
+async def test_notices_start_when_an_uplink_asks_for_them_at_any_connection_point(by_key):
     async with (
         LocalCluster(config=Config(layers=Layers(connection_points=3))) as cluster,
         cluster.connect("holder", connection_point=0) as holder,
         cluster.connect("remover", connection_point=1) as remover,
         cluster.connect("link", connection_point=2) as link,
     ):
-        hidden = await link.subscribe(f"exists `{SHARED_ATTRIBUTE}`")
+        hidden = await link.subscribe(f"exists `{SHARED_ATTRIBUTE}` and exists n")
         for n in (1, 2):
-            await holder.publish({"n": n}, valid_for=60, key="k")
-            await remover.unpublish(key="k")
+            sequence = await holder.publish({"n": n}, valid_for=60, key="k")
+            await (remover.unpublish(key="k") if by_key else holder.unpublish(sequence))
             await link.subscribe(REMOVALS_FILTER)
         assert (await take(hidden, 1))[0].attributes["n"] == 2
 
@@ -104,7 +105,7 @@ async def test_notices_start_when_an_uplink_asks_for_them_at_any_connection_poin
 async def test_the_sdk_s_withdrawals_travel_down_and_do_not_return(tmp_path):
     async with (
         edge_broker(tmp_path / "home", valid={"forwarded": True}) as home,
-        edge_broker(tmp_path / "city", valid={"forwarded": True}) as city,
+        edge_broker(tmp_path / "city") as city,
         connect(city.url) as operator,
         connect(home.url) as device,
         gateway(tmp_path, home, city.url, down=["exists setpoint"], outbox={"send": "all"}) as both,
@@ -145,6 +146,41 @@ async def test_a_reading_that_imitates_a_notice_does_not_pass_the_filter(tmp_pat
         linked(tmp_path / "link", home.url, city.url, filter=parse("exists public"), sends_all=True),
     ):
         readings = await app.subscribe("exists n")
-        await station.publish({"n": 1, "condition": "$withdrawn"})
+        await station.publish({"n": 1, SHARED_ATTRIBUTE: "$withdrawn"})
         await station.publish({"n": 2, "public": True})
         assert (await take(readings, 1))[0].attributes["n"] == 2
+
+
+@pytest.mark.parametrize("valid", [{}, {"forwarded": True}], ids=["default", "edge"])
+@conversation
+async def test_earlier_values_stay_retained_and_a_sink_for_all_alarms_gets_no_notice(tmp_path, valid):
+    async with (
+        edge_broker(tmp_path / "home", valid=valid) as home,
+        edge_broker(tmp_path / "city") as city,
+        connect(home.url) as station,
+    ):
+        pager = await station.subscribe("exists condition or exists end")
+        await station.publish({"n": 1}, valid_for=600, key="a")
+        async with linked(tmp_path / "link", home.url, city.url, sends_all=True) as link:
+            await until(lambda: link.forward.status().sent == 1)
+            assert retained_at(city) == 1
+            await station.unpublish(key="a")
+            await until(lambda: retained_at(city) == 0)
+        await station.publish({"end": 1})
+        assert (await anext(pager)).attributes == {"end": 1}
+
+
+@conversation
+async def test_a_repeated_withdrawal_is_reported_but_its_key_is_hidden_from_a_restricted_role(tmp_path):
+    write_users(tmp_path, station=STATION, public={"receive": "missing patient"})
+    async with (
+        edge_broker(tmp_path) as home,
+        connect(home.url, user="station", password="station") as station,
+        connect(home.url, user="public", password="public") as public,
+    ):
+        await station.subscribe(REMOVALS_FILTER)
+        full, restricted = [await one.subscribe(f"{WITHDRAWALS_FILTER} or exists end") for one in (station, public)]
+        await station.unpublish(key="ward-3/ana")  # nothing is left to remove, as when a crash interrupted the first
+        await station.publish({"end": 1})
+        assert (await anext(full)).publisher == WITHDRAWALS
+        assert (await anext(restricted)).attributes == {"end": 1}

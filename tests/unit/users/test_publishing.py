@@ -11,6 +11,7 @@ from cluster.config import Config, Flow, OutputSettings
 from cluster.errors import RejectedError
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, Acknowledge, Instruction, Peer, Publications, Send
 from cluster.testing import LocalCluster
+from tests.support.cluster.contents import unmarked
 from tests.support.cluster.faults import cut, gauge
 from tests.support.conversation import simulated
 from tests.support.waiting import until
@@ -50,7 +51,7 @@ async def test_what_the_role_sets_is_everywhere_and_all_else_is_as_it_was_sent()
                 name: type(value) for name, value in expected.items()
             }
         rows = [row for slot in local._assembly.matched_disk.slots.values() for row in slot.rows]
-        assert [msgspec.msgpack.decode(row.payload) for row in rows] == [expected]
+        assert [msgspec.msgpack.decode(unmarked(row.payload)) for row in rows] == [expected]
 
 
 @simulated

@@ -32,6 +32,7 @@ from cluster.messages import (
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from cluster.wire.frames import UNTIL_UNPUBLISHED
+from cluster.wire.retention import removal_notice
 from tests.support.cluster.connection_point import NOW_US, packed, publish
 from tests.support.cluster.contents import unsynced_writes
 from tests.support.cluster.durable import QUICK
@@ -234,7 +235,7 @@ def test_other_connection_points_are_notified_when_it_is_on_disk() -> None:
     bench.ask(WithdrawRetained(3, "lab", None, 1))
     assert bench.told() == []
     bench.sync()
-    assert bench.told() == [WithdrawnRetained(3, [5])]
+    assert bench.told() == [WithdrawnRetained(3, [5], [removal_notice("", ("lab", 5, 1), packed({"a": 1})[1])])]
     handed = RetainedPublication("p", 2**64 - 1, 4, NOW_US, NOW_US + 10**9, 500, False, packed({"a": 1})[1])
     bench.ask(TakeRetained(4, [handed]))
     assert bench.told() == []
