@@ -13,15 +13,14 @@ from cluster.connection_point.durable.entries import (
     HeldMessage,
     OwedNotification,
     RunKey,
-    content_of,
     envelope_of,
     ordinary_envelope,
 )
 from cluster.wire.frames import Facts
 from cluster.wire.sequences import consecutive
 
-StoredBlock = list[Content | None]
-"""Messages with consecutive numbers. None takes the place of one that was freed."""
+StoredBlock = dict[int, Content]
+"""The messages of a block, by the distance of their numbers from the block's first number."""
 
 
 class StoredEnvelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -77,8 +76,8 @@ decode_segment = msgspec.msgpack.Decoder(StoredSegment).decode
 decode_entries = msgspec.msgpack.Decoder(list[StoredNotification]).decode
 
 
-def encode_block(messages: Iterable[HeldMessage | None]) -> bytes:
-    return _encode([one and content_of(one) for one in messages])
+def encode_block(first: int, messages: Iterable[HeldMessage]) -> bytes:
+    return _encode({one.number - first: (one.run, one.sequence, one.payload) for one in messages})
 
 
 def encode_segment(parts: Iterable[Entries]) -> bytes:

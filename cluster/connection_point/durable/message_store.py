@@ -11,8 +11,9 @@ three states, which `HeldMessage.block` shows:
 """
 
 from array import array
+from collections import OrderedDict
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from cluster.connection_point.durable.entries import (
@@ -31,6 +32,14 @@ from cluster.wire import columns
 
 BLOCK_BYTES = 64 << 10
 """The size of a block with several messages, which bounds the cost of rewriting one."""
+REWRITE_FRACTION = 4
+"""A block is rewritten at once when this part of it is freed. All its rewrites then take three times its size."""
+REWRITE_AFTER_S = 3600
+"""A block with fewer freed messages is rewritten after this time."""
+REWRITE_BYTES_PER_S = 8 << 20
+"""Bounds the time for which rewrites stop the event loop and delay a commit."""
+ROW_BYTES = 2048
+"""What a rewrite counts as in addition, which limits them to 4,096 a second."""
 _NEW: Final = 0
 _FREED: Final = -1
 
@@ -40,14 +49,17 @@ class _Block:
     """One row on disk."""
 
     first: int
-    messages: list[HeldMessage | None]  # by number, from `first`; None if freed
-    held_bytes: int = 0  # of the messages that are not freed
-    freed_bytes: int = 0  # of the freed messages that the row still has
-    waste: int = 0  # the sum of `freed_bytes` over the ticks since the row was written
+    messages: dict[int, HeldMessage] = field(default_factory=dict)  # those that are not freed, by number
+    held_bytes: int = 0  # their size
+    freed_bytes: int = 0  # the size of the freed messages that the row still has
+
+    def add(self, message: HeldMessage) -> None:
+        message.block = self.first
+        self.messages[message.number] = message
+        self.held_bytes += message.size
 
     def save(self) -> SaveBlock:
-        self.freed_bytes = self.waste = 0
-        return SaveBlock(self.first, encode_block(self.messages))
+        return SaveBlock(self.first, encode_block(self.first, self.messages.values()))
 
 
 class MessageStore:
@@ -60,10 +72,12 @@ class MessageStore:
         journal.gather_last = self.gather
         self._by_content: dict[Content, HeldMessage] = {}
         self._next_number = 1
-        self._new: list[HeldMessage] = []  # their numbers are consecutive
+        self._new: list[HeldMessage] = []
         self._released: list[HeldMessage] = []  # those that have lost their last holder since the last batch
         self._blocks: dict[int, _Block] = {}  # by first number
-        self._thinned: dict[int, _Block] = {}  # those with `freed_bytes`
+        self._thinned: OrderedDict[_Block, int] = OrderedDict()
+        """The blocks with `freed_bytes`, each with the tick at which it is due. Those that are due come first."""
+        self._ticks = 0
         self._latest: tuple[Chunk, Entries] | None = None  # the last result of `entries_of`
 
     def __len__(self) -> int:
@@ -137,52 +151,63 @@ class MessageStore:
 
     def _free_released(self) -> list[Write]:
         writes: list[Write] = []
+        thinned: dict[_Block, None] = {}
         released, self._released = self._released, []
         for message in released:
             if message.holders or message.block in (_NEW, _FREED):
                 continue
             block = self._blocks[message.block]
-            block.messages[message.number - block.first] = None
+            del block.messages[message.number]
             block.held_bytes -= message.size
             block.freed_bytes += message.size
             self._free(message)
-            if block.held_bytes:
-                self._thinned[block.first] = block
+            if block.messages:
+                thinned[block] = None
             else:
                 del self._blocks[block.first]
-                self._thinned.pop(block.first, None)
+                self._thinned.pop(block, None)
                 writes.append(RemoveBlock(block.first))
+        for block in thinned:
+            if block.messages:
+                self._schedule_rewrite(block)
         return writes
+
+    def _schedule_rewrite(self, block: _Block) -> None:
+        if REWRITE_FRACTION * block.freed_bytes < block.freed_bytes + block.held_bytes:
+            self._thinned.setdefault(block, self._ticks + REWRITE_AFTER_S)
+        else:
+            self._thinned[block] = self._ticks
+            self._thinned.move_to_end(block, last=False)
 
     def _store_new(self) -> list[Write]:
         blocks: list[_Block] = []
-        block: _Block | None = None
         new, self._new = self._new, []
         for message in new:
             if not message.holders:
                 self._free(message)
-                if block is not None:
-                    block.messages.append(None)
                 continue
-            if block is None or block.held_bytes + message.size > BLOCK_BYTES:
-                block = self._blocks[message.number] = _Block(message.number, [])
-                blocks.append(block)
-            message.block = block.first
-            block.messages.append(message)
-            block.held_bytes += message.size
+            if not blocks or blocks[-1].held_bytes + message.size > BLOCK_BYTES:
+                self._blocks[message.number] = _Block(message.number)
+                blocks.append(self._blocks[message.number])
+            blocks[-1].add(message)
         return [one.save() for one in blocks]
 
     def _free(self, message: HeldMessage) -> None:
         message.block = _FREED
-        self._by_content.pop(content_of(message), None)
+        # After a restart, an equal message may be stored twice: once freed in a block that was not rewritten yet.
+        if (indexed := self._by_content.pop(content_of(message), message)) is not message:
+            self._by_content[content_of(message)] = indexed
 
     def tick(self) -> None:
-        """Rewrite the blocks whose freed messages have wasted as much space as a rewrite takes. Call every second."""
-        for block in list(self._thinned.values()):
-            block.waste += block.freed_bytes
-            if block.waste >= block.held_bytes:
-                del self._thinned[block.first]
-                self._journal.write(block.save())
+        """Rewrite the blocks that are due, without their freed messages. Call this every second."""
+        self._ticks += 1
+        budget = REWRITE_BYTES_PER_S
+        while self._thinned and budget > 0 and next(iter(self._thinned.values())) <= self._ticks:
+            block, _ = self._thinned.popitem(last=False)
+            block.freed_bytes = 0
+            block.messages = dict(block.messages.items())  # a dictionary never shrinks by itself
+            self._journal.write(block.save())
+            budget -= block.held_bytes + ROW_BYTES
 
     def restore(self, blocks: Iterable[SaveBlock]) -> dict[int, HeldMessage]:
         """Load the stored blocks, and return their messages by number.
@@ -191,21 +216,17 @@ class MessageStore:
         """
         by_number: dict[int, HeldMessage] = {}
         for first, encoded in blocks:
-            block = self._blocks[first] = _Block(first, [])
-            for number, content in enumerate(decode_block(encoded), first):
-                message = None
-                if content is not None:
-                    message = HeldMessage(*content, len(content[2]) + MESSAGE_BYTES, number, block=first)
-                    by_number[number] = self._by_content[content] = message
-                    block.held_bytes += message.size
-                block.messages.append(message)
-            self.skip_numbers(first + len(block.messages) - 1)
+            block = self._blocks[first] = _Block(first)
+            for offset, content in decode_block(encoded).items():
+                message = HeldMessage(*content, len(content[2]) + MESSAGE_BYTES, first + offset)
+                by_number[message.number] = self._by_content[content] = message
+                block.add(message)
+        self.skip_numbers(max(by_number, default=0))
         self._released += by_number.values()
         return by_number
 
     def skip_numbers(self, upto: int) -> None:
         """Give new messages higher numbers, because a stored block or segment has this one."""
-        assert not self._new, "the numbers of new messages are consecutive"
         self._next_number = max(self._next_number, upto + 1)
 
     def collect_orphans(self) -> None:

@@ -225,6 +225,7 @@ class DurableSession(SessionQueue):
         self.may_block = self.settlement.may_block = may_block
         if not may_block and self.settlement.reader is Reader.EXPECTED:
             self.settlement.await_reader(is_expected=False)
+            self.save()
 
     @property
     def last(self) -> Position:
