@@ -59,6 +59,7 @@ Used throughout:
 
     errors             the exceptions for expected failures
     quota              each user's share of a common pool
+    reservations       reserves memory for large packets and request bodies before they are read
     failure_policy     decides whether a failed delivery is the item's fault or the destination's
     helpers/           time, text, files and YAML
 """

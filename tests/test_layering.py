@@ -23,7 +23,7 @@ PACKAGES = ("cluster", "autoscaler", "actors")
 
 LAYERS = (
     ("errors", "messages", "quota", "failure_policy"),
-    ("helpers",),
+    ("helpers", "reservations"),
     ("wire", "health"),
     ("language",),
     ("payloads",),

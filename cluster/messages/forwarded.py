@@ -27,6 +27,8 @@ class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     login_us: int = 0  # the login's time, in the first message
     is_busy: bool = False  # the forwarder's `Tick.is_busy`
     will: bytes = b""  # the encoded `LoginWill`, in an MQTT client's first message
+    is_unread: bool = False
+    """Whether this only reports that the forwarder holds the client's bytes back, so that its silence means nothing."""
 
 
 class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=20, gc=False):
@@ -40,6 +42,8 @@ class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content"
     """Acknowledges this many more bytes of an SDK client's `FromClient.data`."""
     is_barrier: bool = False
     """Whether this only asks for a FromClient barrier, behind all that the client's socket has received so far."""
+    is_awaited: bool = False
+    """Whether this only answers `is_unread`: the client must be read, because its acknowledgements are needed."""
 
 
 AboutClient = FromClient | ToClient

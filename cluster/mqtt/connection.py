@@ -178,6 +178,25 @@ class MqttConnection:
         return bool(self._waiting or self._suspension) and not self.link.is_over
 
     @property
+    def announced_bytes(self) -> int:
+        """The size of the incomplete packet, or 0 if there is none."""
+        return 0 if self.link.is_over else self._reader.announced
+
+    @property
+    def missing_bytes(self) -> int:
+        return max(self.announced_bytes - self._reader.pending, 0)
+
+    @property
+    def is_ready_for_packet(self) -> bool:
+        """Whether the incomplete packet would be handled at once if it were whole."""
+        if self.waits_to_publish:
+            return False
+        return self._publishing.has_credit if self._reader.is_in_publish else self.login.is_in or not self.login.connect
+
+    def overshoots_window(self, size: int) -> bool:
+        return self._publishing.overshoots(size)
+
+    @property
     def unsent(self) -> int:
         """The number of messages that wait for the Receive Maximum, or whose PUBREL is unsent: many clients need it."""
         return self._exchanges.unsent
@@ -519,6 +538,15 @@ class MqttConnection:
             self.link.end(f"silent for 1.5 times its keep-alive of {keep_alive} s")
         elif self._reader.pending and silent_ms > self._settings.partial_packet_ms:
             self.link.end(f"silent for {self._settings.partial_packet_ms} ms in the middle of a packet")
+
+    def answer_unread_ping(self, held_back_ms: int) -> bool:
+        """Send a PINGRESP if the broker has held the client's bytes back for half a keep-alive. Return whether it did.
+
+        A PINGREQ follows the client's publications in the connection. Without a reply, the client would reconnect, and
+        send them all again.
+        """
+        keep_alive = self.login.connect.keep_alive if self.login.connect is not None and self.login.is_in else 0
+        return 0 < 1000 * keep_alive <= 2 * held_back_ms and not self.link.is_over and self.link.write(PingrespPacket())
 
     def watch_window(self, now_ms: int, *, has_backlog: bool) -> bool:
         """Call `Exchanges.watch_window`, unless a move keeps the client's acknowledgements from being handled."""

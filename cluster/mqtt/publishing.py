@@ -168,6 +168,15 @@ class MqttPublishing:
         is_releasing = self.receipts is not None and self.receipts.awaits_broker
         return is_releasing or bool(self._single_id or self._unanswered or self._unpublishing or self._repeating)
 
+    @property
+    def has_credit(self) -> bool:
+        """Whether `publish` would accept a further message now."""
+        return self._next_sequence <= self._window_upto and not self.overshoots(1) and self._repeating is None
+
+    def overshoots(self, size: int) -> bool:
+        """Return whether the byte window is used up, and the publications in flight have at least this size."""
+        return self._in_flight_bytes >= max(size, self._window_bytes)
+
     def relocated(self, window: int, window_bytes: int) -> None:
         """Continue with the credit of another connection point."""
         self._window_upto, self._window_bytes = self._acknowledged + window, window_bytes

@@ -113,6 +113,16 @@ class PacketReader:
         """The number of buffered bytes of an incomplete packet."""
         return len(self._partial)
 
+    @property
+    def announced(self) -> int:
+        """The size of the incomplete packet, or 0 if there is none. Within its header, the least size it can have."""
+        return self._needed if self._partial else 0
+
+    @property
+    def is_in_publish(self) -> bool:
+        """Whether the incomplete packet is a PUBLISH."""
+        return bool(self._partial) and self._partial[0] in _PUBLISH_FLAGS
+
     def feed(self, data: bytes) -> list[Packet | BrokenStream]:
         """Add bytes from the socket, and return the complete packets.
 

@@ -80,6 +80,11 @@ class FrameReader:
         """The number of buffered bytes of an incomplete frame."""
         return len(self._rest)
 
+    @property
+    def announced(self) -> int:
+        """The size of the incomplete frame with its length prefix, or 0 if that prefix has not arrived."""
+        return 4 + _LENGTH.unpack_from(self._rest)[0] if len(self._rest) >= 4 else 0
+
     def feed(self, data: bytes) -> list[bytes]:
         """Add received bytes and return the bodies of all frames that are now complete.
 

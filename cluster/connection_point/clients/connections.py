@@ -7,7 +7,7 @@
 A frame that is not allowed in the current state closes the connection, with a Bye that gives the reason.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 from cluster.config import Config
 from cluster.config.mqtt_limits import mqtt_limits
@@ -91,6 +91,8 @@ class Connections:
         self.forwarded_frame_bytes = mqtt_limits(config).forwarded_frame_bytes
         self.sockets: dict[int, SocketEndpoint] = {}
         """Endpoints of open sockets, by connection number, including those proxied to another connection point."""
+        self.held_back: Container[int] = ()
+        """The connections whose sockets are paused until they have had their turns in an overloaded process."""
         self.possible: int | None = None
         """The most connections that the open-file limit allows, if that is known."""
         self.refused_at_limit = 0
@@ -216,11 +218,14 @@ class Connections:
     def resume(self, connection: Connection) -> None:
         if connection.paused:
             connection.paused = False
-            # The client could not meet its deadlines while paused, so restart them.
-            connection.heard_ms = self._clock.now_ms
-            if connection.partial_ms is not None:
-                connection.partial_ms = self._clock.now_ms
+            self.restart_deadlines(connection)
             connection.endpoint.set_paused(False)
+
+    def restart_deadlines(self, connection: Connection) -> None:
+        """Restart the deadlines that a client could not meet, because its socket was not read."""
+        connection.heard_ms = self._clock.now_ms
+        if connection.partial_ms is not None:
+            connection.partial_ms = self._clock.now_ms
 
     def refuse(self, connection: Connection, bye: Bye, *, is_logged: bool = False) -> None:
         """Disconnect a client, and send it the reason in a Bye frame.
@@ -347,7 +352,7 @@ class Connections:
             elif connection.full_ms is not None:
                 if now_ms - connection.full_ms > self.silence_ms:
                     bye = Bye("slow", f"nothing of what was written was read for {now_ms - connection.full_ms} ms")
-            elif connection.paused or connection.ended:
+            elif connection.paused or connection.ended or connection.endpoint.awaits_admission:
                 pass  # the socket is not being read, so silence means nothing
             elif session is None and not connection.is_authenticating and now_ms - login_from_ms > login_ms:
                 awaited = "CONNECT" if connection.is_mqtt else "Hello"

@@ -7,5 +7,6 @@ mqtt_clients       the endpoints of MQTT sockets
 single_readings    the loop over a round's reads, which accepts single readings
 forwarded_clients  relays a client to the connection point that stores its durable session
 arrivals           continues the MQTT connections that other connection points have released
+uploads            admits large packets once the publish pool has space for them
 turns              schedules the clients' frames fairly
 """

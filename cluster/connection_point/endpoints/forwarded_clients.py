@@ -23,6 +23,7 @@ from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.sweep import PASS_MS, Sweep
 from cluster.connection_point.endpoints.turns import Turns
+from cluster.connection_point.endpoints.uploads import Uploads
 from cluster.connection_point.mqtt.wills import Wills
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.endpoint import ClientEndpoint
@@ -37,6 +38,7 @@ from cluster.wire.mqtt_state import LoginWill
 
 WINDOW_BYTES = 512 << 10
 """Maximum bytes of one SDK client that its home has not acknowledged, apart from the last read of the socket."""
+UNREAD_REPORT_MS = 500
 HOME_LOST = "the connection point with this session does not respond"
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -76,6 +78,7 @@ class ForwardedClients:
         connections: Connections,
         turns: Turns,
         wills: Wills,
+        uploads: Uploads,
     ) -> None:
         self.clock = clock
         self.membership = membership
@@ -83,6 +86,7 @@ class ForwardedClients:
         self._connections = connections
         self._turns = turns
         self._wills = wills
+        self._uploads = uploads
         self._last_number = -1  # never used, because HomeFound confirms a move with this number
         self._checked: View | None = None  # the view that `_check_view` has last handled
         self._is_serving = False
@@ -160,6 +164,8 @@ class ForwardedClients:
                     echo()
                 else:
                     home.client.after_reading(echo)
+            elif message.is_awaited:
+                self._uploads.admit_now(message.client)
             elif home is not None and home.slot == sender:
                 home.client.received_from_home(message)
         elif self._is_serving:
@@ -179,6 +185,10 @@ class ForwardedClients:
             return  # the connection has already ended here
         if message.is_barrier:
             endpoint.barriers -= 1
+        elif message.is_unread:
+            self._connections.restart_deadlines(endpoint.connection)
+            if self._uploads.is_awaited(endpoint.connection):
+                self.channel.send(sender, ToClient(message.client, b"", is_awaited=True))
         elif message.is_full is None:  # it has frames, and is no report on the write buffer
             self.messages += endpoint.IS_MQTT
             endpoint.connection.has_busy_forwarder = message.is_busy
@@ -285,6 +295,7 @@ class HomeChannel:
         self._connection = client.connection
         self.slot = slot
         self._incarnation = owner.incarnation(slot)
+        self._reported_ms = 0  # the time of the latest `report_unread`
         owner.homes[client.connection.number] = self
 
     @property
@@ -316,6 +327,12 @@ class HomeChannel:
     def set_full(self, full: bool) -> None:
         """Report that the write buffer of the client's socket has filled up or drained."""
         self._owner.channel.send(self.slot, FromClient(self._connection.number, b"", is_full=full))
+
+    def report_unread(self) -> None:
+        """Report that the client's bytes are held back here. Call this regularly for as long as that lasts."""
+        if (now_ms := self._owner.clock.now_ms) - self._reported_ms >= UNREAD_REPORT_MS:
+            self._reported_ms = now_ms
+            self._owner.channel.send(self.slot, FromClient(self._connection.number, b"", is_unread=True))
 
     def close(self) -> None:
         self._owner.timers.pop(self._connection.number, None)

@@ -24,11 +24,12 @@ from cluster.connection_point.endpoints.forwarded_clients import (
     decode_server_frames,
 )
 from cluster.connection_point.endpoints.turns import Turns
+from cluster.connection_point.endpoints.uploads import Sender, Uploads
 from cluster.connection_point.migration.moved_login import MovedLogin
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions, record_sent, unhindered_session
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.state.clock import Clock
-from cluster.connection_point.state.endpoint import PassedEndpoint, SocketEndpoint
+from cluster.connection_point.state.endpoint import PassedEndpoint
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.traces import trace_event
 from cluster.messages import (
@@ -77,7 +78,9 @@ class MqttClients:
         sessions: MqttSessions,
         system_topics: SystemTopics,
         order: LoginOrder,
+        uploads: Uploads,
     ) -> None:
+        self.uploads = uploads
         self.order = order
         self.sessions = sessions
         self.clock = clock
@@ -139,6 +142,7 @@ class MqttClients:
         self.clients[event.connection] = self.connections.sockets[event.connection] = endpoint
         self.connections.add(endpoint.connection)
         self.arrivals[endpoint] = arrival
+        self.uploads.received(endpoint, 0)  # it may have moved in the middle of a packet
         self.out.append(Again())
         return endpoint
 
@@ -164,12 +168,12 @@ class MqttClients:
                 self._sweep.rest(endpoint.connection.number)
 
 
-class MqttEndpoint(SocketEndpoint):
+class MqttEndpoint(Sender):
     """Connects one client's `MqttConnection` to its socket and to the connection point that has its session."""
 
     __slots__ = (
-        "_has_moved", "_home", "_home_heard_ms", "_is_disconnected", "_is_paused", "_is_reading", "_link", "_number",
-        "_owner", "_protocol", "_read_ms", "_sent_goodbye", "connection",
+        "_has_moved", "_held_back_ms", "_home", "_home_heard_ms", "_is_disconnected", "_is_paused", "_is_reading",
+        "_link", "_number", "_owner", "_protocol", "_read_ms", "_sent_goodbye", "awaits_admission", "connection",
     )  # fmt: skip
 
     def __init__(self, owner: MqttClients, event: ClientConnected, protocol: MqttConnection) -> None:
@@ -190,6 +194,9 @@ class MqttEndpoint(SocketEndpoint):
         self._home_heard_ms = 0
         self._read_ms = -1  # the `time_ms` of the latest `catch_up`
         self._is_paused = False  # the connection point wants no more frames for now
+        self.awaits_admission = False
+        self._held_back_ms: int | None = None
+        """Since when the broker holds the client's bytes back without a PINGRESP; None while it reads them."""
         self._is_reading = True  # whether the shell was last asked to read the socket
         self._is_disconnected = False  # the socket is closed, but received packets may remain
         self._has_moved = False  # the client was told to reconnect elsewhere
@@ -212,6 +219,7 @@ class MqttEndpoint(SocketEndpoint):
             now_us = connection.login_us = connection.login_us or owner.order.assign(now_us)
         if self._protocol.received(data, now_us, owner.next_tick) or self._home is not None:
             owner.pending[self._number] = self
+            owner.uploads.received(self, len(data))
         if link.is_over:
             self.flush()  # end the session now, since the next read may be this client's new connection
         elif link.to_broker and {*map(type, link.to_broker)} == {Subscribe}:
@@ -227,10 +235,40 @@ class MqttEndpoint(SocketEndpoint):
 
     def disconnected(self) -> None:
         self._is_disconnected = True
+        self._owner.uploads.remove(self._number)
         self._owner.pending[self._number] = self
 
     def set_full(self, full: bool) -> None:
         self._protocol.hold(full)
+        self._owner.pending[self._number] = self
+
+    # Large packets ------------------------------------------------------------------------------------------------
+
+    @property
+    def announced_bytes(self) -> int:
+        return 0 if self._is_disconnected else self._protocol.announced_bytes
+
+    @property
+    def missing_bytes(self) -> int:
+        return self._protocol.missing_bytes
+
+    @property
+    def is_ready(self) -> bool:
+        return not self._is_paused and self._protocol.is_ready_for_packet
+
+    def has_unhandled(self, size: int) -> bool:
+        if self._home is not None:  # the pool here never counts the packet, and the home's covers only the window
+            return self._protocol.overshoots_window(size)
+        return bool(self.connection.backlog)
+
+    def set_awaiting(self, awaits_admission: bool) -> None:
+        if awaits_admission != self.awaits_admission:
+            self.awaits_admission = awaits_admission
+            self._owner.connections.restart_deadlines(self.connection)
+            self._owner.pending[self._number] = self
+
+    def time_out(self, reason: str) -> None:
+        self._link.end(reason)
         self._owner.pending[self._number] = self
 
     # From the connection point ------------------------------------------------------------------------------------
@@ -270,6 +308,7 @@ class MqttEndpoint(SocketEndpoint):
         self._write()  # a quiet connection has no frames that matter
         arrival = MovedConnection(slot, MovedLogin.of(former, protocol.login.hello_again()), session)
         owner.clients.pop(self._number, None)
+        owner.uploads.remove(self._number)
         if self._home is None:  # the socket moves; otherwise it stays, and a forwarded client's session comes to it
             order = PassClient(self._number, slot, owner.codec.encode((protocol, arrival), protocol.payloads))
             owner.connections.sockets[self._number] = PassedEndpoint(owner.out, order)
@@ -283,6 +322,7 @@ class MqttEndpoint(SocketEndpoint):
         endpoint._is_reading, endpoint._is_disconnected = self._is_reading, self._is_disconnected
         if self._is_disconnected:
             del owner.connections.sockets[self._number]
+            owner.uploads.remove(self._number)
 
     def _translate(self, frame: ServerFrame) -> None:
         if type(frame) is Relocate:
@@ -327,6 +367,8 @@ class MqttEndpoint(SocketEndpoint):
         else:
             self._owner.catching_up.setdefault(self._number, []).append(action)
             self._owner.out.append(CatchUpClient(self._number))
+            if self.awaits_admission:
+                self._owner.pending[self._number] = self
 
     def set_paused(self, paused: bool) -> None:
         self._is_paused = paused
@@ -411,7 +453,11 @@ class MqttEndpoint(SocketEndpoint):
                 owner.pending[self._number] = self
         elif is_drained:
             owner.turns.disconnected(self.connection)
-        is_reading = not self._is_paused and not protocol.is_behind
+        if self.awaits_admission and self._number in owner.catching_up:  # as for a takeover, which closes the socket
+            owner.uploads.admit_now(self._number)
+        elif self.awaits_admission:  # the frames from the broker may have brought credit
+            owner.uploads.request(self._number)
+        is_reading = not (self._is_paused or self.awaits_admission or protocol.is_behind)
         if is_reading != self._is_reading and not self._is_disconnected:
             self._is_reading = is_reading
             owner.out.append(ResumeClient(self._number) if is_reading else PauseClient(self._number))
@@ -440,6 +486,7 @@ class MqttEndpoint(SocketEndpoint):
             self._owner.out.append(CloseClient(self._number, self._has_moved))
         if self._home is not None:
             self._home.close()
+        self._owner.uploads.remove(self._number)
         self._owner.clients.pop(self._number, None)
         self._owner.connections.sockets.pop(self._number, None)
 
@@ -455,6 +502,13 @@ class MqttEndpoint(SocketEndpoint):
         owner, protocol, link = self._owner, self._protocol, self._link
         is_read = self._is_reading and not self._is_disconnected
         protocol.tick(now_ms, is_read=is_read, unread_ms=owner.clock.unread_us // 1000)
+        is_held_back = not self._is_reading or self._number in owner.connections.held_back
+        if not is_held_back or self.connection.full_ms is not None:
+            self._held_back_ms = None
+        elif self._held_back_ms is None or protocol.answer_unread_ping(now_ms - self._held_back_ms):
+            self._held_back_ms = now_ms
+        if self.awaits_admission and self._home is not None:
+            self._home.report_unread()
         if link.wants_metrics:
             values = owner.system_topics.current()
             login = self.connection
@@ -470,4 +524,4 @@ class MqttEndpoint(SocketEndpoint):
             is_watched |= is_prompt or protocol.watch_window(now_ms, has_backlog=has_backlog)
         if link.is_over or link.to_client or (is_watched and link.to_log):
             owner.pending[self._number] = self
-        return not is_watched and self._home is None and protocol.has_no_deadline(now_ms + REST_MS)
+        return not (is_watched or is_held_back) and self._home is None and protocol.has_no_deadline(now_ms + REST_MS)

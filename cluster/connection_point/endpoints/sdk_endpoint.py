@@ -5,8 +5,9 @@ import re
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.endpoints.forwarded_clients import HOME_LOST, WINDOW_BYTES, ForwardedClients, HomeChannel
 from cluster.connection_point.endpoints.turns import Turns
+from cluster.connection_point.endpoints.uploads import Sender, Uploads
 from cluster.connection_point.state.clock import Clock
-from cluster.connection_point.state.endpoint import PassedEndpoint, SocketEndpoint
+from cluster.connection_point.state.endpoint import PassedEndpoint
 from cluster.connection_point.state.output import Output
 from cluster.errors import CodecError
 from cluster.messages import ClientConnected, CloseClient, PassClient, PauseClient, ResumeClient, SendClient, ToClient
@@ -25,14 +26,21 @@ PONG_BYTES = 16
 """The size of the longest msgpack encoding of a Pong frame."""
 
 
-class SdkEndpoint(SocketEndpoint):
+class SdkEndpoint(Sender):
     """Splits a socket's bytes into frames, and encodes the frames for it."""
 
     is_pinged_often = True
 
     def __init__(
-        self, event: ClientConnected, clock: Clock, out: Output, connections: Connections, turns: Turns
+        self,
+        event: ClientConnected,
+        clock: Clock,
+        out: Output,
+        connections: Connections,
+        turns: Turns,
+        uploads: Uploads,
     ) -> None:
+        self._uploads = uploads
         self._number = event.connection
         self._clock = clock
         self._out = out
@@ -40,6 +48,8 @@ class SdkEndpoint(SocketEndpoint):
         self._turns = turns
         self._reader = FrameReader(connections.login_bytes)
         self._has_moved = False
+        self._is_paused = False  # the connection point wants no more frames for now
+        self._is_reading = True  # whether the shell was last asked to read the socket
         self.connection = connections.new(
             event.connection, self, event.address, event.certificate_name, certificate=event.certificate
         )
@@ -69,6 +79,7 @@ class SdkEndpoint(SocketEndpoint):
             connection.partial_ms = self._clock.now_ms
         connection.allowance -= len(bodies) // FRAMES_PER_US
         self._submit(bodies)
+        self._uploads.received(self, len(data))
 
     def _submit(self, bodies: list[bytes]) -> None:
         self._turns.submit(self.connection, bodies)
@@ -78,6 +89,7 @@ class SdkEndpoint(SocketEndpoint):
         self._connections.refusal_log.write_about("connection closed", connection.client_id, connection.address, reason)
 
     def disconnected(self) -> None:
+        self._uploads.remove(self._number)
         self._turns.disconnected(self.connection)
 
     def send(self, frame: ServerFrame) -> None:
@@ -85,11 +97,44 @@ class SdkEndpoint(SocketEndpoint):
         self._out.append(SendClient(self._number, encode_frame(frame)))
 
     def close(self) -> None:
+        self._uploads.remove(self._number)
         self._connections.sockets.pop(self._number, None)
         self._out.append(CloseClient(self._number, self._has_moved))
 
     def set_paused(self, paused: bool) -> None:
-        self._out.append(PauseClient(self._number) if paused else ResumeClient(self._number))
+        self._is_paused = paused
+        self._uploads.request(self._number)
+        self._update_reading()
+
+    def _update_reading(self) -> None:
+        is_reading = not (self._is_paused or self.awaits_admission)
+        if is_reading != self._is_reading:
+            self._is_reading = is_reading
+            self._out.append(ResumeClient(self._number) if is_reading else PauseClient(self._number))
+
+    @property
+    def announced_bytes(self) -> int:
+        return self._reader.announced
+
+    @property
+    def missing_bytes(self) -> int:
+        return max(self._reader.announced - self._reader.pending, 0)
+
+    @property
+    def is_ready(self) -> bool:
+        return not self._is_paused
+
+    def has_unhandled(self, size: int) -> bool:
+        return self._is_paused  # by frames that wait for their turn, or for the home to take them
+
+    def set_awaiting(self, awaits_admission: bool) -> None:
+        if awaits_admission != self.awaits_admission:
+            self.awaits_admission = awaits_admission
+            self._connections.restart_deadlines(self.connection)
+            self._update_reading()
+
+    def time_out(self, reason: str) -> None:
+        self._connections.refuse(self.connection, Bye("timeout", reason))
 
 
 class ForwardingSdkEndpoint(SdkEndpoint):
@@ -102,9 +147,10 @@ class ForwardingSdkEndpoint(SdkEndpoint):
         out: Output,
         connections: Connections,
         turns: Turns,
+        uploads: Uploads,
         forwarded: ForwardedClients,
     ) -> None:
-        super().__init__(event, clock, out, connections, turns)
+        super().__init__(event, clock, out, connections, turns, uploads)
         self._forwarded = forwarded
         self._hello: bytes | None = None
         """The encoded login frame, which the home needs. It has the password, so it is cleared after the login."""
@@ -130,6 +176,7 @@ class ForwardingSdkEndpoint(SdkEndpoint):
         if self._pings:  # forward only the Pongs that answer the home's Pings
             bodies = [body for body in bodies if not self._pings or not _is_pong(body) or self._pings.pop(0)]
         self._forward(self._home, bodies)
+        self._uploads.received(self, len(data))
 
     def _submit(self, bodies: list[bytes]) -> None:
         if self._hello is None and bodies:
@@ -150,8 +197,16 @@ class ForwardingSdkEndpoint(SdkEndpoint):
         if self._home is None:
             super().disconnected()
         else:
+            self._uploads.remove(self._number)
             self._home.send([], ended=True)
             self._home.close()
+
+    def time_out(self, reason: str) -> None:
+        if self._home is None:
+            super().time_out(reason)
+        else:
+            self.log_closed(reason)
+            self._end(Bye("timeout", reason))
 
     def set_full(self, full: bool) -> None:
         if self._home is not None:
@@ -199,6 +254,9 @@ class ForwardingSdkEndpoint(SdkEndpoint):
     def _tick(self) -> None:
         """Disconnect the client if its home is silent. Otherwise ping it, unless it got data in this interval."""
         now_ms, ping_ms = self._clock.now_ms, self._connections.ping_ms
+        assert self._home is not None, "the client is not forwarded"
+        if self.awaits_admission or self._number in self._connections.held_back:
+            self._home.report_unread()
         if now_ms - self._home_heard_ms > self._connections.silence_ms:
             self.lose_home(HOME_LOST)
         elif self._pings is not None and now_ms // ping_ms != self._written_ms // ping_ms:

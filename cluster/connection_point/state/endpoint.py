@@ -29,6 +29,8 @@ class ClientEndpoint(ABC):
 
     is_pinged_often = False
     """Whether the client is pinged every `timing.client_ping_ms`, instead of every `timing.client_heartbeat_ms`."""
+    awaits_admission = False
+    """Whether the socket is paused until its large packet is admitted (`endpoints/uploads.py`)."""
 
     @abstractmethod
     def send(self, frame: ServerFrame) -> None:
@@ -124,6 +126,11 @@ class SocketEndpoint(ClientEndpoint):
     @abstractmethod
     def received(self, data: bytes) -> None:
         """Handle bytes read from the socket."""
+
+    @property
+    def missing_bytes(self) -> int:
+        """How many bytes the incomplete packet or frame lacks, or 0 if there is none."""
+        return 0
 
     @abstractmethod
     def disconnected(self) -> None:

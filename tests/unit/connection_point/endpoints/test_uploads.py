@@ -1,0 +1,291 @@
+"""Large packets wait for space in the publish pool. The clients' sockets obey PauseClient, on a simulated clock."""
+
+from collections import defaultdict
+
+import pytest
+
+from cluster.config import ClientPort, Config, Durable, Flow, Layers, Timing
+from cluster.messages import (
+    CONNECTION_POINT,
+    COORDINATOR_PEER,
+    CatchUpClient,
+    ClientBytes,
+    ClientClosed,
+    ClientConnected,
+    Log,
+    PauseClient,
+    Peer,
+    ResumeClient,
+    Tick,
+)
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.packets import ConnectPacket, PingrespPacket, PubackPacket, PublishPacket, Will
+from cluster.mqtt.reader import PacketReader
+from cluster.testing.assembly import Assembly
+from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
+from cluster.wire.frames import VERSION, Acknowledged, Bye, Consumed, Hello, Notify, Subscribe
+from tests.support.cluster.connection_point import publish
+
+HOME, FORWARDER = Peer(CONNECTION_POINT, 0), Peer(CONNECTION_POINT, 1)
+TICK_MS, READ_BYTES = 250, 4000
+SIZE, POOL_BYTES = 45_000, 100_000
+"""The pool has space for two uploads."""
+MQTT_UPLOAD = encode(PublishPacket("camera", b"x" * SIZE, 1, packet_id=1), 4)
+SDK_UPLOAD = encode_frame(publish(1, topic="camera", picture="x" * SIZE))
+PROTOCOLS = pytest.mark.parametrize("protocol", ["mqtt", "sdk"])
+PLACES = pytest.mark.parametrize("is_forwarded", [False, True], ids=["local", "forwarded"])
+
+
+class Site(Assembly):
+    """A cluster whose clients all have their sockets at FORWARDER."""
+
+    def __init__(self, **flow):
+        self.time_ms, self.paused, self.closed, self.log = 1000, set(), set(), []
+        self.written, self.unread, self.protocols = defaultdict(bytes), defaultdict(bytes), {}
+        config = Config(
+            layers=Layers(connection_points=2),
+            client_port=ClientPort(shared=True),
+            timing=Timing(role_heartbeat_ms=10**6, role_lost_ms=10**8),
+            durable=Durable(queue_messages=2),
+            flow=Flow(publish_pool_bytes=POOL_BYTES, publish_floor_bytes=READ_BYTES, **flow),
+        )
+        super().__init__(config, self._write, now_ms=lambda: self.time_ms)
+        self.wait(TICK_MS)
+
+    def _write(self, peer, number, data):
+        if peer == FORWARDER and data is None:
+            self.closed.add(number)
+        elif peer == FORWARDER:
+            self.written[number] += data
+
+    def perform(self, peer, instruction):
+        if type(instruction) is PauseClient:
+            self.paused.add(instruction.connection)
+        elif type(instruction) is ResumeClient:
+            self.paused.discard(instruction.connection)
+        elif type(instruction) is Log:
+            self.log.append(str(instruction))
+        elif type(instruction) is CatchUpClient and self.unread[instruction.connection]:
+            return  # the shell would answer after reading
+        super().perform(peer, instruction)
+
+    def settle(self):
+        while self.lanes or self.touched or self.unsynced():
+            while self.lanes:
+                self.deliver(*next(iter(self.lanes)))
+            for peer in sorted(self.touched):
+                self.drain(peer)
+            for peer in self.unsynced():
+                self.sync(peer)
+
+    def read(self):
+        """Read the sockets in step, until all are empty or paused."""
+        self.settle()
+        while ready := [one for one, data in self.unread.items() if data and one not in self.paused | self.closed]:
+            for number in ready:
+                data, self.unread[number] = self.unread[number][:READ_BYTES], self.unread[number][READ_BYTES:]
+                self.feed(FORWARDER, ClientBytes(number, data, 1000 * self.time_ms))
+            self.settle()
+
+    def wait(self, duration_ms):
+        for _ in range(duration_ms // TICK_MS):
+            self.time_ms += TICK_MS
+            for peer in (COORDINATOR_PEER, *self.roles):
+                self.feed(peer, Tick(self.time_ms))
+            self.read()
+
+    def send(self, number, data):
+        self.unread[number] += data
+        self.read()
+
+    def login(self, protocol, *, is_forwarded=False, window=100, **connect):
+        number = len(self.protocols) + 1
+        self.protocols[number], name = protocol, f"client-{number}"
+        if protocol == "mqtt":
+            login = encode(ConnectPacket(version=4, client_id=name, clean_start=not is_forwarded, **connect), 4)
+        else:
+            login = encode_frame(Hello(VERSION, name, 1, window, durable=is_forwarded))
+        if is_forwarded:  # the first login creates the session
+            self.feed(HOME, ClientConnected(number, protocol=protocol.removeprefix("sdk")))
+            self.feed(HOME, ClientBytes(number, login, 1000 * self.time_ms))
+            self.settle()
+            self.feed(HOME, ClientClosed(number))
+        self.feed(FORWARDER, ClientConnected(number, protocol=protocol.removeprefix("sdk")))
+        self.send(number, login)
+        return number
+
+    def upload(self, number):
+        return SDK_UPLOAD if self.protocols[number] == "sdk" else MQTT_UPLOAD
+
+    def stall(self, protocol="mqtt"):
+        """Fill the pool with two senders that stop after their first bytes, and return them."""
+        stalled = [self.login(protocol) for _ in range(2)]
+        for number in stalled:
+            self.send(number, self.upload(number)[:100])
+        return stalled
+
+    def got(self, number, kind):
+        if self.protocols[number] == "mqtt":
+            replies = PacketReader(1 << 24, version=4).feed(self.written[number])
+        else:
+            replies = list(map(decode_server_frame, FrameReader(1 << 24).feed(self.written[number])))
+        return [one for one in replies if isinstance(one, kind)]
+
+    def is_acknowledged(self, number):
+        return any(type(one) is PubackPacket or one.upto for one in self.got(number, PubackPacket | Acknowledged))
+
+    def blocking_subscriber(self, **login):
+        """Return a subscriber whose queue is full, and which has a window of one."""
+        number, publisher = self.login("sdk", window=1, **login), self.login("sdk")
+        self.send(number, encode_frame(Subscribe(1, 1, "topic == 'camera'", "block")))
+        self.send(publisher, encode_frame(publish(1, 3, topic="camera")))
+        return number
+
+
+@PROTOCOLS
+@PLACES
+def test_uploads_are_read_only_as_far_as_the_pool_has_space_and_all_arrive(protocol, is_forwarded):
+    site = Site()
+    cameras = [site.login(protocol, is_forwarded=is_forwarded) for _ in range(10)]
+    for number in cameras:
+        site.unread[number] += site.upload(number)[:-1]
+    site.read()
+    assert [number for number in cameras if not site.unread[number]] == cameras[:2]
+    for number in cameras:
+        site.send(number, site.upload(number)[-1:])
+    assert all(map(site.is_acknowledged, cameras))
+    assert not site.paused
+
+
+@PROTOCOLS
+def test_uploads_wait_for_the_acknowledgement_of_earlier_ones(protocol):
+    site = Site(queue_messages=1)
+    subscriber = site.blocking_subscriber()
+    cameras = [site.login(protocol) for _ in range(10)]
+    for number in cameras:
+        site.send(number, site.upload(number))
+    assert sum(not site.unread[number] for number in cameras) <= 3
+    for count in range(1, 14):
+        site.send(subscriber, encode_frame(Consumed(count)))
+        site.wait(TICK_MS)
+    assert all(map(site.is_acknowledged, cameras))
+    assert len(site.got(subscriber, Notify)) == 13
+
+
+def test_a_client_without_credit_reserves_nothing():
+    site = Site(queue_messages=1, publish_window=1)
+    subscriber, camera = site.login("sdk", window=1), site.login("mqtt")
+    site.send(subscriber, encode_frame(Subscribe(1, 1, "topic == 'camera'", "block")))
+    site.send(camera, 3 * encode(PublishPacket("camera", b"1"), 4) + MQTT_UPLOAD)
+    assert len(site.unread[camera]) > SIZE - 2 * READ_BYTES
+    for count in range(1, 5):
+        site.send(subscriber, encode_frame(Consumed(count)))
+        site.wait(TICK_MS)
+    assert site.is_acknowledged(camera)
+
+
+def test_a_packet_within_the_equal_share_does_not_wait():
+    site = Site()
+    site.stall()
+    camera, sensor = site.login("mqtt"), site.login("mqtt")
+    site.send(camera, MQTT_UPLOAD)
+    site.send(sensor, encode(PublishPacket("sensor", b"x" * (POOL_BYTES // 5), 1, packet_id=1), 4))
+    assert (site.is_acknowledged(camera), site.is_acknowledged(sensor)) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("protocol", "per_second", "is_disconnected"),
+    [("mqtt", 0, True), ("mqtt", 10, True), ("mqtt", 200, False), ("sdk", 0, True), ("sdk", 10, True)],
+)
+def test_a_sender_that_stalls_or_trickles_loses_its_reservation(protocol, per_second, is_disconnected):
+    site = Site()
+    stalled, camera = site.stall(protocol), site.login("mqtt")
+    site.send(camera, MQTT_UPLOAD)
+    assert not site.is_acknowledged(camera)
+    for _ in range(12):
+        for number in stalled:
+            site.send(number, b"x" * per_second)
+        site.wait(1000)
+    assert site.is_acknowledged(camera) == (stalled[0] in site.closed) == is_disconnected
+    if protocol == "sdk":
+        assert [bye.code for bye in site.got(stalled[0], Bye)] == ["timeout"]
+    elif is_disconnected:
+        assert any("client-1" in line and "while other clients waited" in line for line in site.log)
+
+
+def test_a_slow_sender_keeps_its_reservation_while_nobody_waits():
+    site = Site()
+    slow, _ = site.stall()
+    site.wait(40_000)
+    site.send(slow, MQTT_UPLOAD[100:])
+    assert site.is_acknowledged(slow)
+
+
+@PROTOCOLS
+def test_a_closed_connection_frees_its_reservation_and_its_place(protocol):
+    site = Site()
+    stalled, (left, camera) = site.stall(protocol), (site.login(protocol) for _ in range(2))
+    site.send(left, site.upload(left)[:100])
+    site.send(camera, site.upload(camera))
+    assert not site.is_acknowledged(camera)
+    for number in (left, stalled[0]):
+        site.feed(FORWARDER, ClientClosed(number))
+    site.wait(TICK_MS)
+    assert site.is_acknowledged(camera)
+
+
+@PROTOCOLS
+@PLACES
+def test_a_client_that_waits_does_not_time_out(protocol, is_forwarded):
+    site = Site()
+    slow = site.stall()
+    camera = site.login(protocol, is_forwarded=is_forwarded, keep_alive=10, will=Will("gone", b"1"))
+    site.send(camera, site.upload(camera))
+    for _ in range(7):
+        pings = len(site.got(camera, PingrespPacket))
+        for number in slow:
+            site.send(number, b"x" * 2000)
+        site.wait(9000)
+        assert protocol == "sdk" or len(site.got(camera, PingrespPacket)) > pings, "its PINGREQ cannot be read"
+    assert (site.is_acknowledged(camera), site.closed) == (False, set())
+    site.feed(FORWARDER, ClientClosed(slow[0]))
+    site.wait(1000)
+    assert (site.is_acknowledged(camera), site.closed) == (True, set())
+
+
+@PLACES
+def test_a_subscriber_that_the_pool_waits_for_is_read(is_forwarded):
+    """Its acknowledgements are behind its own upload, and only they can free the pool."""
+    site = Site(queue_messages=1)
+    subscriber = site.blocking_subscriber(is_forwarded=is_forwarded)
+    for camera in [site.login("mqtt") for _ in range(4)]:
+        site.send(camera, MQTT_UPLOAD)
+    site.send(subscriber, encode_frame(publish(1, topic="log", text="x" * SIZE)))
+    assert not site.is_acknowledged(subscriber)
+    site.wait(2000)
+    assert site.is_acknowledged(subscriber)
+
+
+def test_the_upload_of_a_client_that_has_reconnected_is_read_before_its_socket_is_closed():
+    site = Site()
+    site.stall()
+    camera = site.login("mqtt")
+    site.send(camera, MQTT_UPLOAD)
+    site.protocols[4] = "mqtt"
+    site.feed(FORWARDER, ClientConnected(4, protocol="mqtt"))
+    site.send(4, encode(ConnectPacket(version=4, client_id=f"client-{camera}"), 4))
+    assert site.roles[FORWARDER].gauges()["accepted"] == 1
+
+
+def test_a_large_connect_waits_without_timing_out():
+    site = Site()
+    slow = site.stall()
+    camera = site.login("mqtt", will=Will("gone", b"x" * SIZE))
+    for _ in range(7):
+        for number in slow:
+            site.send(number, b"x" * 2000)
+        site.wait(9000)
+    assert (site.written[camera], site.closed) == (b"", set())
+    site.feed(FORWARDER, ClientClosed(slow[0]))
+    site.wait(1000)
+    assert site.written[camera] == b"\x20\2\0\0"
