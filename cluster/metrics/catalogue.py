@@ -184,6 +184,13 @@ PUBLICATIONS = (
         "Payload bytes of the unacknowledged publications of connected clients.",
         "unacknowledged_bytes",
     ),
+    _gauge(
+        "uploads_reserved_bytes",
+        CONNECTION_POINT,
+        "Bytes of `flow.publish_pool_bytes` that are reserved for large packets that are being read.",
+        "reserved_bytes",
+    ),
+    _gauge("uploads_waiting", CONNECTION_POINT, "Large packets that wait for space in that pool.", "waiting_uploads"),
     _counter(
         "publications_sent_again",
         CONNECTION_POINT,

@@ -75,6 +75,9 @@ class Stage(Enum):
     WHOLE = auto()
 
 
+_WAITING: Final = Stage.BLOCKED, Stage.QUEUED
+
+
 @dataclass(slots=True, eq=False)
 class Upload:
     sender: Sender
@@ -145,7 +148,7 @@ class Uploads:
                 self.admit_now(number)
             else:
                 self._admit_next()
-        upload.sender.set_awaiting(upload.stage is not Stage.READING)
+        upload.sender.set_awaiting(upload.stage in _WAITING)
 
     def _queue(self, upload: Upload) -> None:
         upload.stage = Stage.QUEUED
@@ -154,7 +157,7 @@ class Uploads:
     def admit_now(self, number: int) -> None:
         """Admit a connection's waiting upload, if it has one, even if the pool is full."""
         upload = self.incomplete.get(number)
-        if upload is not None and upload.stage is not Stage.READING:
+        if upload is not None and upload.stage in _WAITING:
             if upload.stage is Stage.BLOCKED:
                 self._queue(upload)
             self._reservations.grant(upload)
