@@ -14,6 +14,7 @@ socket_state       what the kernel knows about a socket's unread bytes
 mqtt_socket        one MQTT connection, plain or over WebSocket
 mqtt_listeners     the additional MQTT ports of `mqtt.listeners`
 web_socket         WebSocket framing and origin checks
+web_fragments      cuts WebSocket frames where the reads end, so that none is buffered
 tls_socket         TLS for one connection
 handshakes         the thread that runs TLS handshakes
 tls_contexts       chooses each client's key exchange, and keeps the keys of session tickets

@@ -24,7 +24,7 @@ READ_BYTES = 16 << 10
 class WebRules(NamedTuple):
     origins: Sequence[str]
     message_bytes: int
-    """Maximum size of a message, which may carry several packets. A message is buffered until it is complete."""
+    """Maximum size of a message, which may carry several packets."""
 
 
 class MqttSocket(ClientSocket):

@@ -15,11 +15,13 @@ from websockets.protocol import State
 from websockets.server import ServerProtocol
 from websockets.typing import Subprotocol
 
+from actors.broker.listener.web_fragments import Fragmenter
 from cluster.helpers.loopback import is_loopback
 
 SUBPROTOCOLS = ("mqtt", "mqttv3.1")
 FIRST_BYTES = 64 << 10
-"""Maximum size of a WebSocket message until the broker's first reply. A message is buffered until it is complete."""
+"""Maximum size of the opening request, and of a WebSocket message until the broker's first reply."""
+REQUEST_END = b"\r\n\r\n"
 
 log = logging.getLogger("kittiwake.websocket")
 log.setLevel(logging.CRITICAL)  # the library logs every connection, and a traceback for each failed one
@@ -41,6 +43,8 @@ class WebSocket:
         self._message_bytes = message_bytes
         self._is_local = is_local
         self._frames = ServerProtocol(select_subprotocol=_subprotocol, max_size=FIRST_BYTES, logger=log)
+        self._request: bytearray | None = bytearray()  # what has arrived of the opening request; None after it
+        self._fragmenter = Fragmenter()
         self.is_over = False  # whether the caller must close the socket
         self._refusal = ""
 
@@ -53,6 +57,25 @@ class WebSocket:
 
     def received(self, data: bytes) -> bytes:
         """Process bytes from the socket, and return the MQTT bytes that they carry."""
+        if self._request is not None:
+            data = self._read_request(self._request, data)
+        return self._parse(self._fragmenter.feed(data, self._frames.max_message_size)) if data else b""
+
+    def _read_request(self, request: bytearray, data: bytes) -> bytes:
+        """Process the bytes that belong to the opening request, and return those that follow it."""
+        earlier = len(request)
+        request += data
+        if (end := request.find(REQUEST_END, max(earlier - len(REQUEST_END), 0))) >= 0:
+            own, self._request = end + len(REQUEST_END) - earlier, None
+            self._parse(data[:own])
+            return data[own:]
+        if len(request) <= FIRST_BYTES:
+            self._parse(data)
+        elif not self.refusal:
+            self._frames.send_response(self._reject(431, f"the request has more than {FIRST_BYTES} bytes"))
+        return b""
+
+    def _parse(self, data: bytes) -> bytes:
         self._frames.receive_data(data)
         found = []
         for event in self._frames.events_received():
