@@ -66,17 +66,43 @@ def test_a_key_is_measured_before_it_is_built():
 @conversation
 async def test_bodies_have_a_share_per_user_and_a_stream_holds_none(tmp_path, monkeypatch):
     monkeypatch.setattr(bodies, "BODIES_BYTES", 8000)
+    monkeypatch.setattr(bodies, "UNRESERVED_BYTES", 100)
+    monkeypatch.setattr(bodies, "WAIT_S", 0.05)
     set_users(tmp_path, ROLES)
     padded = b" " * 900 + b"{}"
     async with api_of(tmp_path) as api, contextlib.AsyncExitStack() as stack:
         for _ in range(10):
             stream = await stack.enter_async_context(raw_request(api.url, "GET /v1/events", login("ana"), padded))
             assert b" 200 " in await stream.readline()
-        unfinished = login("ana") | {"Content-Length": 9000}
+        unfinished = login("ana") | {"Content-Length": 7950}
         await stack.enter_async_context(raw_request(api.url, "POST /v1/publish", unfinished, b" " * 7900))
         await api.post("publish", padded, user="bob")
         await api.post("publish", padded, 429, user="ana")
         await api.post("publish", padded, user="bob")
+
+
+@pytest.mark.parametrize("is_compressed", [False, True])
+@conversation
+async def test_large_bodies_wait_for_space_and_all_arrive(tmp_path, monkeypatch, is_compressed):
+    monkeypatch.setattr(bodies, "BODIES_BYTES", 1 << 20)
+    body, headers = b" " * 600_000 + b'{"a": 1}', {}
+    if is_compressed:
+        body, headers = gzip.compress(body), {"Content-Encoding": "gzip"}
+    async with api_of(tmp_path) as api, contextlib.AsyncExitStack() as stack:
+        requests = [raw_request(api.url, "POST /v1/publish", headers, body) for _ in range(6)]
+        responses = await asyncio.gather(*map(stack.enter_async_context, requests))
+        assert [await one.readline() for one in responses] == [b"HTTP/1.1 200 OK\r\n"] * 6
+
+
+@conversation
+async def test_a_body_that_stalls_loses_its_reservation_and_a_wait_is_not_a_stall(tmp_path, monkeypatch):
+    monkeypatch.setattr(bodies, "BODIES_BYTES", 1 << 20)
+    monkeypatch.setattr(bodies, "BODY_S", 0.5)
+    body, unfinished = b" " * 600_000 + b'{"a": 1}', {"Content-Length": 700_000}
+    async with api_of(tmp_path) as api, contextlib.AsyncExitStack() as stack:
+        requests = [raw_request(api.url, "POST /v1/publish", headers, body) for headers in (unfinished, unfinished, {})]
+        responses = [await stack.enter_async_context(one) for one in requests]
+        assert [(await one.readline()).split()[1] for one in responses] == [b"408", b"408", b"200"]
 
 
 @pytest.mark.full
