@@ -39,7 +39,7 @@ from actors.services.web.history import index
 from actors.services.web.push.records import Phone, PushedAlarm
 from autoscaler.controller import Memory
 from autoscaler.inputs import recording
-from cluster.connection_point.durable.formats import StoredNotification
+from cluster.connection_point.durable.formats import StoredBlock, StoredNotification, StoredSegment
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.migration.divisions import DivisionCut
 from cluster.connection_point.notes import OlderValues, ParcelNote, WillNote
@@ -166,7 +166,7 @@ def formats():
     retries, default_expiry, takes_originals = retries.rsplit("\n", 2)
     state, drop_totals, shared_matches, expects_reader, blocks_all = state.rsplit("\n", 4)
     sessions += [state, *describe_types(notification=StoredNotification, filter=NormalForm, rule=RuleStatus)]
-    sessions += describe_types(birth=SavedBirth, cut=DivisionCut)
+    sessions += describe_types(birth=SavedBirth, cut=DivisionCut, block=StoredBlock, segment=StoredSegment)
     output = describe_columns(schema.SCHEMA) + describe_types(manifest=manifest.Line, write_ahead=write_ahead.Record)
     others = [
         Format("sessions", session_store.FORMAT, sessions),
@@ -192,7 +192,7 @@ def formats():
         Format("outbox", outbox_file.FORMAT, outbox),
         Format("notes", 4, describe_types(will=WillNote, older=OlderValues, parcel=ParcelNote)),
         Format("push", 2, describe_types(phone=Phone, alarm=PushedAlarm)),
-        Format("session-log", 1, describe_log()),
+        Format("session-log", 2, describe_log()),
         Format("drop-totals", 1, [drop_totals.strip()]),
         Format("shared-matches", 1, [shared_matches.strip()]),
         Format("expected-readers", 1, [expects_reader.strip()]),
@@ -204,7 +204,7 @@ def formats():
         Format("deleted-sessions", 1, [deleted_sessions.strip()]),
         Format("map-quantities", 1, [map_quantities.strip()]),
         Format("exclusions", 1, [exclusions.strip()]),
-        Format("checksums", 1, sealed),
+        Format("checksums", 2, sealed),
         Format("pipeline", pipeline.FORMAT, lake + describe_types(state=pipeline.State)),
         Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),
     ]

@@ -3,6 +3,7 @@
 import random
 from contextlib import closing
 from unittest.mock import patch
+from weakref import WeakKeyDictionary
 
 from actors.broker.storage import session_log
 from actors.broker.storage.session_stores import open_sessions
@@ -49,17 +50,33 @@ def kill(store):
 
 def shrink_log(monkeypatch):
     """Make a few small batches enough for a checkpoint of several slices."""
-    sizes = {"LOG_BYTES_MIN": 30_000, "LOG_BYTES_PER_ROW": 0, "SLICE_BYTES": 3000, "PACE": 0, "LARGE_APPEND_BYTES": 3}
+    sizes = {"LOG_BYTES_MIN": 30_000, "LOG_BYTES_PER_ROW": 0, "SLICE_BYTES": 3000, "PACE": 0, "LARGE_BYTES": 4}
     sizes["CARRIED_MAX"] = 4
     for name, value in sizes.items():
         monkeypatch.setattr(session_log, name, value)
 
 
+_BLOCKS = WeakKeyDictionary()
+"""For each generator: the blocks that it may save or remove next. A removed block is never saved again."""
+
+
+def random_block_write(rng):
+    firsts = _BLOCKS.setdefault(rng, list(range(1, 13)))
+    at = rng.randrange(len(firsts))
+    if rng.random() < 0.6:
+        return journal.SaveBlock(firsts[at], rng.randbytes(rng.randrange(6)))
+    firsts.append(firsts[-1] + 1)
+    return journal.RemoveBlock(firsts.pop(at))
+
+
 def random_write(rng, session):
     """Return a write of any kind. Keys come from small ranges, so that writes replace and delete each other's rows."""
+    if rng.random() < 0.15:
+        return random_block_write(rng)
     text, data = rng.choice(["", "p", "nul\0", "ñ'\"{,}\\", "NULL"]), rng.randbytes(rng.randrange(4))
     origin, small = (text[:2], rng.choice((0, 2**64 - 1))), rng.randrange(3)
     last = rng.choice((0, ASIDE)) + rng.randrange(6)
+    segment = b"\x81" + data  # it begins like a map, so that no store takes it for an earlier release's
     keys = [b"", b"\0", LONG_KEY]
     records = [(rng.choice(keys), rng.randrange(2), rng.randbytes(2)) for _ in range(rng.randrange(4))]
     version = rng.randrange(1, 2**63) if small else 0
@@ -76,7 +93,7 @@ def random_write(rng, session):
             journal.RemoveRule(session, small),
             journal.SaveListening(last),
             journal.SaveBirth(bytes([small]), rng.choice((b"", data))),
-            *[Append(session, last - rng.randrange(2) * (last != ASIDE), last, data)] * 3,  # none spans both ranges
+            *[Append(session, last - rng.randrange(2) * (last != ASIDE), last, segment)] * 3,  # none spans both ranges
             Discard(session, last % ASIDE),
             journal.DiscardAside(session, last),
             SaveWatermarks({origin: last, ("q", small): small}),

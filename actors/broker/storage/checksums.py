@@ -118,8 +118,8 @@ class Layout:
     """A table that exists only between `begin_log` and `end_log`, with an integer key and one value."""
 
     def tables_with(self, names: Container[str]) -> Sequence[Table]:
-        """Return the tables, including the log if `names` has its name."""
-        return (*self.tables, self.log) if self.log is not None and self.log.name in names else self.tables
+        """Return the tables that `names` has. A file may lack the log, and the tables of later formats."""
+        return [one for one in (*self.tables, self.log) if one is not None and one.name in names]
 
 
 def checksum(row: Row) -> int:
@@ -324,7 +324,7 @@ def examine(
             begin_log(copy, layout)
     for table in tables:
         is_table_sealed = is_sealed or table is layout.log
-        if not is_table_sealed and table.name not in schema:
+        if table.name not in schema and not (is_table_sealed and table.checksum in totals):
             continue  # an earlier format
         has_checksums = is_table_sealed or (not is_doubtful and table.name not in _EDITED_BY_RESTORE)
         checksums = f"{table.checksum}, {table.summand()} FROM {table.with_checksums}"

@@ -4,6 +4,9 @@ Its writes are in a normal form, first all deletions and then all rows. Applying
 the original writes, also if the tables already have any part of that effect. An interrupted checkpoint can therefore
 be repeated from the start of the log.
 
+Blocks are an exception: a RemoveBlock only cancels the block's SaveBlock, so a short-lived block costs the tables
+nothing. If the table has the block, `session_log.py` deletes it there at once.
+
 Watermarks, marks and rule records come with every reading, so `add` handles them without a loop in Python.
 """
 
@@ -22,9 +25,11 @@ from cluster.connection_point.journal import (
     DiscardAside,
     EndSession,
     ForgetMarks,
+    RemoveBlock,
     RemovePublisher,
     RemoveRule,
     RemoveSubscription,
+    SaveBlock,
     SaveDeliveries,
     SaveListening,
     SaveMarks,
@@ -76,6 +81,8 @@ class NetEffect:
         self._discards: dict[tuple[type, int], Discard | DiscardAside] = {}  # by type and session
         self._watermarks: dict[tuple[str, int], int] = {}  # the least recently active publisher comes first
         self._listening: list[SaveListening] = []  # at most one
+        self.blocks: dict[int, SaveBlock | None] = {}
+        """The saved blocks by their first number, with None for one that a later effect has superseded."""
         # The others are by session.
         self._states: dict[int, SaveSession] = {}
         self._deliveries: dict[int, SaveDeliveries] = {}
@@ -94,6 +101,11 @@ class NetEffect:
                 self._append(write)
             elif type(write) is Discard or type(write) is DiscardAside:
                 self._discard(write)
+            elif type(write) is SaveBlock:
+                self.rows += write.first not in self.blocks
+                self.blocks[write.first] = write
+            elif type(write) is RemoveBlock:
+                self.rows -= self.blocks.pop(write.first, None) is not None
             elif type(write) is SaveWatermarks:
                 before = len(self._watermarks)
                 _pop_all(self._watermarks, write.sequences)  # to move them to the end
@@ -110,8 +122,10 @@ class NetEffect:
 
     def _append(self, write: Append) -> None:
         segments = self._segments[write.session]
-        at = bisect_left(segments, write.last, key=_last)
-        if at < len(segments) and segments[at].last == write.last:
+        if not segments or segments[-1].last < write.last:  # the usual case, which a broadcast has for each session
+            segments.append(write)
+            self.rows += 1
+        elif segments[at := bisect_left(segments, write.last, key=_last)].last == write.last:
             segments[at] = write
         else:
             segments.insert(at, write)
@@ -169,6 +183,10 @@ class NetEffect:
         self.rows -= len(taken)
         return [SaveWatermarks(taken)] if taken else []
 
+    def supersede_blocks(self, firsts: Iterable[int]) -> None:
+        """Leave these blocks out of the normal form, even if `writes` has begun to yield it."""
+        self.blocks.update(dict.fromkeys(self.blocks.keys() & firsts))
+
     def overrides(self, write: Append) -> bool:
         """Return whether this effect might delete or replace that segment, if the tables had it first."""
         session = write.session
@@ -191,6 +209,9 @@ class NetEffect:
         groups: list[Iterable[Any]] = [self._states.values(), self._deliveries.values(), *self._segments.values()]
         for one in chain(*groups, *(held.values() for held in self._subscriptions.values())):
             yield one, 1, len(one[-1])
+        # The blocks come late, so that many are removed before their turn.
+        for block in filter(None, self.blocks.values()):
+            yield block, 1, len(block.messages)
         for session, marks in self._marks.items():
             for items in _chunks(marks.items()):
                 yield SaveMarks(session, dict(items)), len(items), 0

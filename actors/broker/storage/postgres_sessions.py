@@ -64,7 +64,7 @@ DELETE FROM dead_letters WHERE slot = %s AND upto = ANY(ARRAY(
 plus that of its client's newer lines. The least deep are kept, so the clients with the most bytes lose their oldest."""
 
 _TEXT = {"publisher", "filter", "policy"}
-_BYTES = {"state", "deliveries", "instance", "normal_form", "entries", "key", "record", "payload", "line"}
+_BYTES = {"state", "deliveries", "instance", "normal_form", "entries", "block", "key", "record", "payload", "line"}
 
 # Queue rows are deleted soon after they are written, so vacuum runs at every opportunity, whatever the table's size.
 _EAGER = (
@@ -119,6 +119,10 @@ CREATE TABLE dead_letters (slot integer, upto bigint, line bytea NOT NULL, PRIMA
 END IF;
 IF to_regclass('births') IS NULL THEN
 CREATE TABLE births (slot integer, key bytea, record bytea NOT NULL, PRIMARY KEY (slot, key));
+END IF;
+IF to_regclass('messages') IS NULL THEN
+CREATE TABLE messages (slot integer, first bigint, block bytea NOT NULL, PRIMARY KEY (slot, first)) WITH ({_QUEUE});
+ALTER TABLE messages ALTER block SET STORAGE EXTERNAL;
 END IF; END $$;
 """
 LOG_SCHEMA = f"""
@@ -180,7 +184,7 @@ class PostgresSessions:
             reason = f"slot {self._slot} has rows of a missing session {error}"
             raise StoreError(f"{self._postgres.name}: {reason}") from None
         backlogs = ((one.session, one.segments[-1][1]) for one in recovered.sessions if one.segments)
-        self._log = SessionLog(backlogs, ROW_BYTES)
+        self._log = SessionLog(backlogs, (one.first for one in recovered.blocks), ROW_BYTES)
         return recovered
 
     def write(self, writes: Sequence[Write]) -> None:

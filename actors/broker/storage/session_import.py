@@ -54,6 +54,7 @@ def import_sessions(source: Path, config: Config) -> list[str]:
 
 def _writes(saved: Recovered) -> Iterator[Write]:
     """Yield the writes that give an empty store this content."""
+    yield from saved.blocks
     for one in saved.sessions:
         yield SaveSession(one.session, one.state)
         yield SaveDeliveries(one.session, one.deliveries)

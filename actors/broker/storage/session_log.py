@@ -10,11 +10,12 @@ A checkpoint begins when the log is large enough. It first writes the net effect
 deletes these records, oldest first. Each following commit carries one slice of that work in its own transaction, so a
 checkpoint needs no thread and no sync. Opening and closing the store empty the log in one transaction.
 
-Four kinds of write reach the tables at once:
+These writes reach the tables at once:
 
     those that TAGS lacks                  no record touches their tables
-    a large Append, which is not logged    it would be written twice; it is logged if a record might override it
+    a large Append or new block            it would be written twice; an Append is logged if a record might override it
     a deletion of a backlog, also logged   it frees space, which a full disk may need before the next checkpoint
+    a change of a block in the table       it frees space too; it is also logged if a record still has the block
     a batch as large as a whole log        it empties the log in the same transaction, which keeps the log bounded
 """
 
@@ -25,7 +26,16 @@ import msgspec
 
 from actors.broker.storage.net_effect import NetEffect
 from cluster.connection_point import journal
-from cluster.connection_point.journal import Append, Discard, DiscardAside, EndSession, Write
+from cluster.connection_point.journal import (
+    Append,
+    Discard,
+    DiscardAside,
+    EndSession,
+    RemoveBlock,
+    SaveBlock,
+    SaveSession,
+    Write,
+)
 
 TAGS: Final[dict[type, int]] = {
     journal.SaveSession: 1,
@@ -43,6 +53,8 @@ TAGS: Final[dict[type, int]] = {
     journal.SaveWatermarks: 13,
     journal.RemovePublisher: 14,
     journal.SaveListening: 15,
+    journal.SaveBlock: 16,
+    journal.RemoveBlock: 17,
 }
 """The logged kinds of write. A record is the MessagePack array (one tag byte per write, the writes as arrays).
 
@@ -69,7 +81,8 @@ PACE = 2
 RECENT_COMMITS = 16
 """That amount is averaged over about this many commits. Otherwise one large commit, such as that of the marks of moving
 subscribers, would put the whole checkpoint into the next one."""
-LARGE_APPEND_BYTES = 32 << 10
+LARGE_BYTES = 32 << 10
+"""A segment or a new block of this size bypasses the log."""
 
 _QUEUE_KINDS: Final = frozenset({Append, Discard, DiscardAside, EndSession})
 _encode = msgspec.msgpack.Encoder().encode
@@ -92,6 +105,13 @@ class Commit(NamedTuple):
     """Whether the whole log is deleted, so that releases without one can open the store again."""
 
 
+class _Route(NamedTuple):
+    """Where the writes of a block go."""
+
+    to_log: bool
+    to_table: bool
+
+
 def replay(records: Iterable[bytes]) -> Commit:
     """Return the commit that moves a log's records, given in order, to the tables. Raises ValueError."""
     effect = NetEffect()
@@ -111,12 +131,16 @@ class SessionLog:
 
     Args:
         backlogs: The last position in the table `segments` of each session that has rows there.
+        blocks: The first number of each block in the table `messages`.
         row_bytes: What a row counts as in this store.
     """
 
-    def __init__(self, backlogs: Iterable[tuple[int, int]] = (), row_bytes: int = ROW_BYTES) -> None:
+    def __init__(
+        self, backlogs: Iterable[tuple[int, int]] = (), blocks: Iterable[int] = (), row_bytes: int = ROW_BYTES
+    ) -> None:
         self._row_bytes = row_bytes
         self._backlogs = dict(backlogs)
+        self._table_blocks = set(blocks)  # including those of `_slice`, which precede the next logged write
         self._growth = 0  # what the recent commits have added on average, in bytes
         self._reset()
 
@@ -136,7 +160,7 @@ class SessionLog:
 
     def write(self, writes: Sequence[Write], commit: Callable[[Commit], None]) -> None:
         """Make the writes durable with one call of `commit`."""
-        logged, direct = self._split(writes)
+        logged, direct, blocks = self._split(writes)
         if not logged:
             self._commit(Commit(direct), commit)
             return
@@ -149,6 +173,8 @@ class SessionLog:
         self._commit(Commit([*self._slice.writes, *direct], (self._number + 1, record), self._slice.obsolete), commit)
         self._number += 1
         self._effect.add(logged)
+        if self._checkpoint is not None:  # or a later slice would put an outdated block into the table
+            self._checkpoint.supersede_blocks(blocks)
         self._size += size
         if self._size >= SLICE_BYTES * (len(self._cuts) + 1):
             self._cuts += [self._number] * (self._size // SLICE_BYTES - len(self._cuts))
@@ -190,26 +216,45 @@ class SessionLog:
         replay_bytes = size + (rows + carried // 2) * self._row_bytes  # a watermark's row is small
         return size >= max(LOG_BYTES_MIN, rows * LOG_BYTES_PER_ROW) or replay_bytes >= REPLAY_BYTES_MAX
 
-    def _split(self, writes: Sequence[Any]) -> tuple[list[Write], list[Write]]:
-        """Return the writes for the record, and those for the tables."""
+    def _split(self, writes: Sequence[Any]) -> tuple[list[Write], list[Write], Iterable[int]]:
+        """Return the writes for the record, those for the tables, and the first numbers of the blocks among them."""
         logged: list[Write] = []
         direct: list[Write] = []
         batch: NetEffect | None = None  # the effect of the first `known` logged writes; only a large Append needs it
         known = 0
+        routes: dict[int, _Route] = {}  # by block, since a group commit can have several writes for one
         for write in writes:
             kind = type(write)
-            if kind is Append and len(write.entries) >= LARGE_APPEND_BYTES:
+            if kind is SaveSession or (kind is Append and len(write.entries) < LARGE_BYTES):
+                logged.append(write)
+            elif kind is Append:
                 batch = batch or NetEffect()
                 batch.add(one for one in logged[known:] if type(one) in _QUEUE_KINDS)
                 known = len(logged)
                 (logged if any(one.overrides(write) for one in (*self._effects, batch)) else direct).append(write)
             elif kind in _QUEUE_KINDS:
                 logged.append(write)
-                if kind is not Append and write.session in self._backlogs:
+                if write.session in self._backlogs:
+                    direct.append(write)
+            elif kind is SaveBlock or kind is RemoveBlock:
+                to_log, to_table = routes[write.first] = routes.get(write.first) or self._route(write)
+                if to_log:
+                    logged.append(write)
+                if to_table:
                     direct.append(write)
             else:
                 (logged if kind in TAGS else direct).append(write)
-        return logged, direct
+        return logged, direct, routes
+
+    def _route(self, write: SaveBlock | RemoveBlock) -> _Route:
+        """Send a block's write to each place that has the block, and a new block to the place for its size."""
+        first, checkpoint = write.first, self._checkpoint
+        is_in_log = first in self._effect.blocks or (checkpoint is not None and first in checkpoint.blocks)
+        is_in_table = first in self._table_blocks
+        if is_in_log or is_in_table:
+            return _Route(is_in_log, is_in_table)
+        is_small = type(write) is SaveBlock and len(write.messages) < LARGE_BYTES
+        return _Route(to_log=is_small, to_table=not is_small)
 
     def _commit(self, one: Commit, commit: Callable[[Commit], None]) -> None:
         commit(one)
@@ -219,6 +264,10 @@ class SessionLog:
                 backlogs[write.session] = max(write.last, backlogs.get(write.session, 0))
             elif type(write) is EndSession or (type(write) is Discard and write.upto >= backlogs.get(write.session, 0)):
                 backlogs.pop(write.session, None)
+            elif type(write) is SaveBlock:
+                self._table_blocks.add(write.first)
+            elif type(write) is RemoveBlock:
+                self._table_blocks.discard(write.first)
 
     def _take_slice(self, budget: int) -> None:
         writes: list[Write] = []
@@ -231,6 +280,7 @@ class SessionLog:
             if (budget := budget - cost) <= 0:
                 break
         self._slice = Commit(writes, obsolete=obsolete)
+        self._table_blocks.update(one.first for one in writes if type(one) is SaveBlock)
         if not (writes or obsolete):
             self._checkpoint = None
 

@@ -37,6 +37,7 @@ from actors.broker.storage.session_repair import repair_sessions
 from actors.broker.storage.session_tables import (
     DELIVERIES,
     LOG,
+    MESSAGES,
     ORDERED,
     SEGMENTS,
     SESSIONS,
@@ -47,12 +48,12 @@ from actors.broker.storage.session_tables import (
     TableChanges,
     recover,
 )
-from cluster.connection_point.durable.formats import decode_entries
+from cluster.connection_point.durable.formats import decode_block, decode_segment
 from cluster.connection_point.durable.state import decode_deliveries, decode_state
 from cluster.connection_point.journal import Recovered, RemovePublisher, Write
 from cluster.helpers.files import exists
 
-FORMAT = 10
+FORMAT = 11
 """The version of the session database's format. Files of all earlier versions can still be opened."""
 
 _OPEN = """
@@ -69,6 +70,7 @@ CREATE TABLE IF NOT EXISTS subscriptions (
 CREATE TABLE IF NOT EXISTS segments (
     session INTEGER NOT NULL, last INTEGER NOT NULL, first INTEGER NOT NULL, entries BLOB NOT NULL);
 CREATE UNIQUE INDEX IF NOT EXISTS segments_last ON segments (session, last);
+CREATE TABLE IF NOT EXISTS messages (first INTEGER PRIMARY KEY, block BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS fold_records (
     session INTEGER NOT NULL, number INTEGER NOT NULL, key BLOB NOT NULL, part INTEGER NOT NULL, record BLOB NOT NULL);
 CREATE UNIQUE INDEX IF NOT EXISTS fold_records_key ON fold_records (session, number, key, part);
@@ -111,7 +113,8 @@ LAYOUT = Layout(
     decoders={
         SESSIONS: lambda row: decode_state(row[-1]),
         DELIVERIES: lambda row: decode_deliveries(row[-1]),
-        SEGMENTS: lambda row: decode_entries(row[-1]),
+        SEGMENTS: lambda row: decode_segment(row[-1]),
+        MESSAGES: lambda row: decode_block(row[-1]),
     },
     log=LOG,
 )
@@ -196,7 +199,8 @@ class SessionStore:
             with self._file.transaction() as database:
                 _replay_log(database, put)
                 self._used = _used_in(database)
-                self._log = SessionLog(database.execute("SELECT session, max(last) FROM segments GROUP BY session"))
+                backlogs = database.execute("SELECT session, max(last) FROM segments GROUP BY session")
+                self._log = SessionLog(backlogs, (first for (first,) in database.execute("SELECT first FROM messages")))
                 self._delete_old_publishers(self._used[TOOK])
                 # Orphaned by a crash while a subscription was closing, or by an older release without this table.
                 database.execute(

@@ -8,7 +8,8 @@ Each table is listed with the write that fills it, whose fields `cluster/connect
 
     sessions       each durable session's state (SaveSession) and delivery counts (SaveDeliveries)
     subscriptions  a session's filters and policies (SaveSubscription)
-    segments       runs of a session's queued notifications (Append)
+    messages       blocks of the messages that are in any queue, each message once (SaveBlock)
+    segments       runs of a session's queued notifications, which refer to these messages (Append)
     marks          the last sequence number that a migrated session has received from each publisher (SaveMarks)
     fold_records   rule state (SaveRule)
     listening      when the connection point was last alive, so that rules can measure an outage (SaveListening)
@@ -33,12 +34,14 @@ from cluster.connection_point.journal import (
     EndSession,
     ForgetMarks,
     Recovered,
+    RemoveBlock,
     RemovePublisher,
     RemoveRetained,
     RemoveRule,
     RemoveSubscription,
     RemoveWithdrawal,
     SaveBirth,
+    SaveBlock,
     SaveDeliveries,
     SavedSession,
     SaveListening,
@@ -64,6 +67,7 @@ DELIVERIES = Table("sessions", ("session",), ("deliveries",), is_part=True)
 MARKS = Table("marks", ("session", "publisher", "instance"), ("sequence",))
 SUBSCRIPTIONS = Table("subscriptions", ("session", "number"), ("filter", "policy", "normal_form"))
 SEGMENTS = Table("segments", ("session", "last"), ("first", "entries"))
+MESSAGES = Table("messages", ("first",), ("block",))
 FOLD_RECORDS = Table("fold_records", ("session", "number", "key", "part"), ("record",))
 LISTENING = Table("listening", ("id",), ("until_us",))
 TOOK = Table("took", ("publisher", "instance"), ("sequence", "used"), is_summed=False)
@@ -75,7 +79,7 @@ LOG = Table("session_log", ("number",), ("record",))
 """The records that the other tables may still lack (`session_log.py`)."""
 
 _OF_SESSION = (SESSIONS, MARKS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS)
-TABLES = (*_OF_SESSION, DELIVERIES, LISTENING, TOOK, VALID, REPLACING, WITHDRAWALS, BIRTHS)
+TABLES = (*_OF_SESSION, DELIVERIES, MESSAGES, LISTENING, TOOK, VALID, REPLACING, WITHDRAWALS, BIRTHS)
 ORDERED = (TOOK, WITHDRAWALS)
 """The tables whose last column, `used`, numbers the rows in the order in which they were written."""
 
@@ -154,6 +158,10 @@ class TableChanges:
 
     def _add_other(self, write: Write) -> None:
         match write:
+            case SaveBlock():
+                self._put(MESSAGES, (write.first,), write.messages)
+            case RemoveBlock():
+                self._delete(MESSAGES, (write.first,))
             case SaveRule():
                 session, number, removed, records = write
                 # A SaveRule removes keys and then writes records. Its steps are reversed like the writes, so that the
@@ -252,6 +260,7 @@ def recover(read: Callable[[Table], Iterable[Row]]) -> Recovered:
         [SaveWithdrawal(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in withdrawals],
         max((until_us for _, until_us in read(LISTENING)), default=0),
         sorted(SaveBirth(*row) for row in read(BIRTHS)),
+        sorted(SaveBlock(*row) for row in read(MESSAGES)),
     )
 
 

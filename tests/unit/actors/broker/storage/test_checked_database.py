@@ -20,7 +20,7 @@ from actors.broker.uplink.outbox_file import OutboxFile
 from actors.tools.backup.archive import BackupError
 from actors.tools.backup.making import make_backup
 from actors.tools.backup.restoring import restore_backup
-from cluster.connection_point.durable.formats import StoredNotification
+from cluster.connection_point.durable.formats import StoredEntries, StoredSegment
 from cluster.connection_point.durable.state import SavedState, decode_state
 from cluster.connection_point.journal import (
     Append,
@@ -49,7 +49,7 @@ def opened(folder):
 
 
 def queued(session, n):
-    return Append(session, n, n, encode([StoredNotification(("p", 1, 1), n, b"", b"value-%d-%03d" % (session, n))]))
+    return Append(session, n, n, encode(StoredSegment([StoredEntries([(n, n)], [b"value-%d-%03d" % (session, n)])])))
 
 
 def write_rows(files):

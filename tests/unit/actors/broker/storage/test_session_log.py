@@ -12,7 +12,9 @@ from actors.broker.storage.session_log import SessionLog, replay
 from cluster.connection_point.journal import (
     Append,
     Discard,
+    RemoveBlock,
     RemovePublisher,
+    SaveBlock,
     SaveMarks,
     SaveRetained,
     SaveRule,
@@ -140,6 +142,48 @@ def test_large_values_are_written_once_and_their_deletion_frees_space_at_once():
     assert sum(map(len, store.records.values())) < 100
     log.write([Append(session, 2, 2, bytes(10_000)) for session in range(500)], store.commit)
     assert (store.records, len(store.tables.read().sessions)) == ({}, 500)
+
+
+def block_writes(commits):
+    return [write for commit in commits for write in commit.writes if type(write) in (SaveBlock, RemoveBlock)]
+
+
+def test_a_block_that_is_removed_before_a_checkpoint_writes_it_costs_the_tables_nothing(monkeypatch):
+    shrink_log(monkeypatch)
+    monkeypatch.setattr(session_log, "LARGE_BYTES", 10_000)
+    log, store = SessionLog(), PlainStore()
+    states = [SaveSession(n, bytes(100)) for n in range(20)]  # they fill the first slice of each checkpoint
+    log.write([kept := SaveBlock(1, b"kept"), SaveBlock(2, b"brief")], store.commit)
+    for first in range(3, 100):
+        log.write([*states, RemoveBlock(first - 1), SaveBlock(first, b"brief")], store.commit)
+    assert min(store.records) > 50
+    assert block_writes(store.commits) == [kept]
+    assert store.after_a_crash().blocks == [kept, SaveBlock(99, b"brief")]
+
+
+def test_a_large_block_is_written_once_and_a_block_in_the_table_shrinks_and_goes_at_once():
+    log, store = SessionLog(blocks=[7]), PlainStore()
+    writes = [SaveBlock(1, bytes(100_000)), SaveBlock(1, b"rest"), RemoveBlock(1), SaveBlock(7, b"x"), RemoveBlock(7)]
+    for write in writes:
+        log.write([write], store.commit)
+    assert [(one.writes, one.record) for one in store.commits] == [([write], None) for write in writes]
+
+
+@pytest.mark.parametrize("change", [SaveBlock(1, b"r"), SaveBlock(1, b"large"), RemoveBlock(1)])
+def test_a_change_of_a_block_wins_at_every_step_of_a_checkpoint(monkeypatch, change):
+    shrink_log(monkeypatch)
+    states, expected = [SaveSession(n, bytes(100)) for n in range(30)], [change] * (type(change) is SaveBlock)
+    for moment in range(25):
+        log, store = SessionLog(), PlainStore()
+        log.write([SaveBlock(1, b"old")], store.commit)
+        for number in range(30):
+            log.write([change] if number == moment else states, store.commit)
+            if number >= moment:
+                assert store.after_a_crash().blocks == expected, (moment, number)
+                assert store.tables.read().blocks in ([], expected), "the table has an outdated block"
+        assert 1 not in store.records
+        log.empty(store.commit)
+        assert store.tables.read().blocks == expected
 
 
 def test_a_record_keeps_its_encoding():
