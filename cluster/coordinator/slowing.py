@@ -1,13 +1,15 @@
 """Decides what the verdict, the log and the metrics report while the connection points slow their publishers.
 
 Each limit gives a warning at once. A slow process or disk becomes a fault once CROWD publishers have waited for LATE_S.
-A subscriber with the policy `block`, or a few clients that flood the broker, are flow control at work and no fault.
+A subscriber with the policy `block` or a small window, or a few clients that flood the broker, are flow control at work
+and no fault.
 
 A connection point that reports `elsewhere` waits for the limit that another one names. If none does, the limit is where
 messages wait longest inside the broker.
 """
 
 from collections import defaultdict
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from cluster.coordinator.demand import Demand
@@ -15,10 +17,12 @@ from cluster.coordinator.shared import SharedState
 from cluster.coordinator.waits import FAULT_MS, Wait, WaitWatch
 from cluster.health.verdict import (
     LATE_S,
+    ROUND_TRIP_GAUGE,
     SLOWED_GAUGE,
     SLOWED_PUBLISHERS_GAUGE,
     SLOWING_LIMITS,
     SOCKET_WAIT_GAUGE,
+    WINDOW_GAUGE,
     WRITE_WAITS,
     Fault,
     slowing_finding,
@@ -30,6 +34,8 @@ CROWD = 10
 IDLE_LOAD = 0.5
 """A process with less load than this is not the reason why messages to it wait."""
 NAME_MAX = 128  # characters of a client id
+OF_SUBSCRIBERS = "subscriber", "window"
+"""The limits that are not the broker's own."""
 
 
 class _Slowing(NamedTuple):
@@ -85,7 +91,7 @@ class SlowingWatch:
         for peer, gauges in points.items() if shared.recovery is None else ():
             for key in [key for key in gauges if key.startswith(SLOWED_GAUGE)]:
                 limit, _, client_id = key.removeprefix(SLOWED_GAUGE).partition(":")
-                name = repr(client_id[:NAME_MAX]) if limit == "subscriber" else waits.name_of(peer)
+                name = _subscriber_text(limit, client_id, gauges) if limit in OF_SUBSCRIBERS else waits.name_of(peer)
                 reports[limit].append((gauges[key], name))
                 waiting[limit].add(peer)
         if (unexplained := reports.pop("elsewhere", None)) and not reports:
@@ -97,7 +103,9 @@ class SlowingWatch:
             if blocked := self._blocked_writers():
                 limit, name = "disk", blocked[0]
             reports[limit].append((max(unexplained)[0], name))
-        crowded = waiting["process"] | waiting["disk"] | (set() if "subscriber" in reports else waiting["elsewhere"])
+        crowded = waiting["process"] | waiting["disk"]
+        if reports.keys().isdisjoint(OF_SUBSCRIBERS):
+            crowded |= waiting["elsewhere"]
         found = {
             limit: _Slowing(self._now_ms, max(some)[0], sorted({name for _, name in some}))
             for limit, some in reports.items()
@@ -123,7 +131,7 @@ class SlowingWatch:
     def findings(self, *, are_faults: bool) -> list[Fault]:
         """Return the fault, or else the warnings. While long waits are a fault, the limits remain warnings."""
         is_fault = self._now_ms < self._fault_until_ms and not self._waits.faults
-        own = (limit for limit in self._limits if is_fault and limit != "subscriber")
+        own = (limit for limit in self._limits if is_fault and limit not in OF_SUBSCRIBERS)
         faulty = max(own, key=self._limits.__getitem__, default=None)
         return [
             slowing_finding(
@@ -135,4 +143,13 @@ class SlowingWatch:
 
     def gauges(self) -> dict[str, int]:
         limits = {f"slowed_by_{limit}": int(limit in self._limits) for limit in SLOWING_LIMITS}
+        limits["slowed_by_subscriber"] |= limits.pop("slowed_by_window")  # the metric has one label for both
         return limits | {SLOWED_PUBLISHERS_GAUGE: self._publishers, SOCKET_WAIT_GAUGE: self._socket_wait_us}
+
+
+def _subscriber_text(limit: str, client_id: str, gauges: Mapping[str, int]) -> str:
+    name = repr(client_id[:NAME_MAX])
+    if limit != "window":
+        return name
+    window, round_trip_us = gauges[WINDOW_GAUGE + client_id], gauges[ROUND_TRIP_GAUGE + client_id]
+    return f"{name} ({window} messages per round trip of {round_trip_us / 1000:.1f} ms)"

@@ -57,8 +57,11 @@ WAIT_GAUGE = "waiting_ms"
 SLOWED_GAUGE = "slowed_ms:"
 """Followed by the limit, for how long a connection point has slowed its publishers without a break, from 1,000 ms on.
 
-The limit is `process`, `disk`, `subscriber:CLIENT_ID`, or `elsewhere` if acknowledgements are late for another reason.
+The limit is `process`, `disk`, `subscriber:CLIENT_ID` for the policy `block`, `window:CLIENT_ID` for a subscriber with
+a small window, or `elsewhere` if acknowledgements are late for another reason.
 """
+WINDOW_GAUGE, ROUND_TRIP_GAUGE = "slowing_window:", "slowing_round_trip_us:"
+"""Followed by the client id of a limit `window`, that subscriber's window in messages, and its round trip."""
 SLOWED_PUBLISHERS_GAUGE = "slowed_publishers"  # how many publishers wait at a connection point now
 SOCKET_WAIT_GAUGE = "socket_wait_us"  # how long the bytes of a device with a backlog wait for their turn to be read
 STARVED_GAUGE = "starved"  # present while a slice waits for a core more than half of the time
@@ -323,6 +326,11 @@ SLOWING_LIMITS = {
     "subscriber": (
         "the subscriber {}",
         "make it read faster, raise its receive window or narrow its filter; or replace the policy `block`",
+    ),
+    "window": (
+        "the window of the subscriber {}",
+        "raise its window to 100 or more (MQTT: Receive Maximum and `mqtt.in_flight_messages`; SDK: `receive_window`), "
+        "or narrow its filter; only the publishers that it receives wait for it",
     ),
 }
 """What can make the broker slow its publishers, each with its description and the next step."""

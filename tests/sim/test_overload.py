@@ -6,7 +6,7 @@ import pytest
 
 from cluster.config import Config, Durable, Flow
 from cluster.connection_point.delivery.prompt_subscribers import GRACE_US
-from cluster.health.verdict import SLOWED_GAUGE
+from cluster.health.verdict import ROUND_TRIP_GAUGE, SLOWED_GAUGE, WINDOW_GAUGE
 from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientConnected, RoundEnded, Tick
 from cluster.mqtt import packets
 from cluster.mqtt.delivering import RECEIVE_WINDOW
@@ -110,6 +110,10 @@ class Broker:
     def gauges(self):
         return self._assembly.roles[self._point].machine.gauges()
 
+    @property
+    def parts(self):
+        return self._assembly.roles[self._point].machine.parts
+
     def stall(self, stalled_ms):
         self.now_us += 1000 * stalled_ms
         for peer in (COORDINATOR_PEER, *self._assembly.roles):
@@ -175,7 +179,7 @@ def test_a_prompt_subscriber_misses_nothing(clean, window):
     assert broker.acknowledged > 2 * CONFIG.durable.queue_messages
     assert broker.acknowledged - len(subscriber.received) <= CONFIG.flow.queue_messages + clean * RECEIVE_WINDOW
     assert has_everything(broker, subscriber)
-    assert broker.slowed == {"process"} | ({f"subscriber:{subscriber.name}"} if window < 100 else set())
+    assert broker.slowed == {f"window:{subscriber.name}" if window < 100 else "process"}
 
 
 def test_the_members_of_a_shared_subscription_miss_nothing():
@@ -276,9 +280,63 @@ def test_the_wait_of_a_backlog_does_not_count_against_the_keep_alive(unread_us, 
     assert broker.gauges["connections"] == connections
 
 
-@pytest.mark.parametrize(("window", "pauses"), [(20, False), (100, True)])
-def test_a_small_window_does_not_pause_the_backlog(window, pauses):
+def turns_missed(broker, seconds):
+    """Flood, and return the names of the devices that would have missed a turn in the listener's backlog."""
+    prompt, connections, missed = broker.parts.prompt_subscribers, range(1, DEVICES + 1), set()
+    for _ in range(round(20 * seconds)):
+        broker.flood(0.05)
+        missed |= {broker.clients[number - 1].name for number in {*connections} - {*prompt.unhindered(connections)}}
+    return missed
+
+
+def half_of_the_fleet(broker, **options):
+    subscriber = broker.subscriber(topics="fleet/d0", **options)
+    topics = tuple(packets.TopicRequest(f"fleet/d{number}", 1) for number in range(1, DEVICES // 2))
+    subscriber.send(packets.SubscribePacket(2, topics))
+    broker.run(0.3)
+    return subscriber
+
+
+@pytest.mark.parametrize("clean", [False, True])
+def test_only_the_publishers_that_a_subscriber_receives_miss_their_turns(clean):
     broker = Broker()
-    broker.subscriber(window=window)
-    broker.flood(1)
-    assert broker._assembly.roles[broker._point].machine.parts.prompt_subscribers.needs_cpu == pauses
+    half_of_the_fleet(broker, clean=clean, window=100)
+    assert turns_missed(broker, 1) == {f"d{number}" for number in range(DEVICES // 2)}
+
+
+def test_a_publisher_that_the_subscriber_no_longer_receives_misses_no_further_turn():
+    broker = Broker()
+    half_of_the_fleet(broker, window=100)
+    assert "d0" in turns_missed(broker, 0.5)
+    broker.devices[0].name = "elsewhere"
+    broker.flood(0.3)
+    broker.parts.prompt_subscribers.received.had_turn([1])
+    assert turns_missed(broker, 0.5) == {f"d{number}" for number in range(1, DEVICES // 2)}
+
+
+@pytest.mark.parametrize("clean", [False, True])
+@pytest.mark.parametrize("delay_us", [0, 5000])
+def test_a_small_window_costs_other_publishers_neither_their_rate_nor_their_turns(clean, delay_us):
+    broker = Broker()
+    others = broker.devices[DEVICES // 2 :]
+    subscriber = half_of_the_fleet(broker, clean=clean, window=20)
+    subscriber.delay_us = delay_us
+    broker.flood(0.5)
+    before, began_us = sum(one.acknowledged for one in others), broker.now_us
+    assert not turns_missed(broker, 1)
+    assert (sum(one.acknowledged for one in others) - before) * 1e6 / (broker.now_us - began_us) > 0.9 * CAPACITY / 2
+    assert broker.parts.prompt_subscribers.hurried == [len(broker.clients)]
+    assert not broker.gauges["dropped"]
+
+
+@pytest.mark.parametrize("commit_us", [0, 20_000])
+def test_the_limit_of_a_small_window_is_reported_with_its_round_trip(commit_us):
+    broker = Broker(commit_us)
+    subscriber = broker.subscriber(window=20)
+    broker.flood(1.5)
+    before = len(subscriber.received)
+    broker.flood(0.5)
+    assert broker.slowed == {f"window:{subscriber.name}"}
+    assert broker.gauges[WINDOW_GAUGE + subscriber.name] == 20
+    trips = (len(subscriber.received) - before) / 20
+    assert broker.gauges[ROUND_TRIP_GAUGE + subscriber.name] == pytest.approx(500_000 / trips, rel=0.5)

@@ -162,6 +162,23 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
         """Return the socket's file descriptor if it can be polled and read without this class, otherwise None."""
         return None
 
+    def read_now(self) -> bool:
+        """Read the socket without waiting for the event loop, unless it is paused. Return whether it had any bytes.
+
+        The event loop still handles the end of the connection, which it finds with its own next read.
+        """
+        transport = self._transport
+        if transport is None or transport.is_closing() or not transport.is_reading():
+            return False
+        protocol = transport if isinstance(transport, asyncio.BufferedProtocol) else self  # TLS comes first
+        try:
+            count = self.accepted.recv_into(protocol.get_buffer(-1), 0, socket.MSG_DONTWAIT)
+        except OSError:
+            return False
+        if count:
+            protocol.buffer_updated(count)
+        return count > 0
+
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
         transport.set_write_buffer_limits(high=UNREAD_BYTES)

@@ -22,7 +22,7 @@ was silent only because it waited for its PUBACK is busy: in a large fleet, that
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum, auto
 from itertools import accumulate, islice
 from time import monotonic_ns, perf_counter_ns, time_ns
@@ -97,7 +97,11 @@ class Gathering:
         """The connections of the subscribers whose acknowledgements the state machine waits for."""
         self.has_undelivered: Callable[[], bool] = lambda: False
         """Returns whether this process is behind with what it has accepted, or is moving clients. The backlog waits."""
-        self._taken_us = 0  # when the backlog was last served
+        self.unhindered: Callable[[Collection[int]], Collection[int]] = lambda connections: connections
+        """Returns the connections without those whose subscriber is behind. Only the latter wait for it."""
+        self.had_turn: Callable[[Iterable[int]], None] = lambda _: None
+        """Receives the connections that have had their turn in the backlog."""
+        self._taken_us = 0  # when the backlog was last served without skipping anybody
         self._waiting_bytes = 0  # what has been added to `_waiting` since the last batch
         self._backlog_bytes = TURN_BYTES  # the size of a batch from the backlog
         self._light_us = SILENT_US  # the silence after which a short read skips the backlog
@@ -256,6 +260,8 @@ class Gathering:
         return self._is_busy
 
     def _start_round(self, round_ms: float) -> None:
+        if self._timer is not None:  # a subscriber that was read during the batch has scheduled the next one
+            return
         if self.pace is Pace.HURRIED:
             round_ms = min(round_ms, HURRIED_FACTOR * self.wait_ms)
         self._round_ms = round_ms
@@ -293,7 +299,7 @@ class Gathering:
             self._dispatch(ClientReads(reads))
             self._fit_turn(count, (perf_counter_ns() - began_ns) // 1000)
         self._is_behind = bool(self._waiting) and self._turn_reads < TURN_READS
-        if self._waiting or (self.backlog.reads and not self.has_undelivered()):
+        if self._waiting or (self.backlog.reads and self._next_in_backlog()):
             self._dispatch_soon()
         elif self.backlog.reads:  # an event loop that does not sleep keeps the GIL from the thread that commits
             self._start_round(1)
@@ -309,11 +315,19 @@ class Gathering:
         # A client that also subscribes has its acknowledgements among its publications, so it does not wait.
         awaited = backlog.reads.keys() & self.awaited.keys()
         reads = backlog.take(awaited, size // 2, now_us) if awaited else []
-        if backlog.reads and not (0 <= now_us - self._taken_us < BACKLOG_PAUSE_US and self.has_undelivered()):
-            self._taken_us, self._light_us = now_us, min(max(backlog.wait_us(now_us), SILENT_US), LIGHT_US_MAX)
-            reads += backlog.take(list(islice(backlog.reads, count)), size, now_us)
-        self._heard_us |= dict.fromkeys([read[0] for read in reads], now_us)
+        may_wait = 0 <= now_us - self._taken_us < BACKLOG_PAUSE_US
+        if connections := self._next_in_backlog() if may_wait else backlog.reads:
+            if len(connections) == len(backlog.reads):
+                self._taken_us, self._light_us = now_us, min(max(backlog.wait_us(now_us), SILENT_US), LIGHT_US_MAX)
+            reads += backlog.take(list(islice(connections, count)), size, now_us)
+        served = dict.fromkeys([read[0] for read in reads], now_us)
+        self._heard_us |= served
+        self.had_turn(served)
         return reads
+
+    def _next_in_backlog(self) -> Collection[int]:
+        """Return the connections that need not wait for deliveries, in the order of their turns."""
+        return () if self.has_undelivered() else self.unhindered(self.backlog.reads)
 
     def _fit_scale(self) -> float:
         """Return the factor for the next batch's limits. Without idle time, the rate shows a read's whole cost."""

@@ -10,7 +10,7 @@ twice, and a batch passes all four layers before the event loop polls its socket
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from time import perf_counter_ns
 
 from actors.broker.runtime.transport import Identity
@@ -30,6 +30,8 @@ class LocalLanes:
         """The inboxes that are not empty."""
         self.urgent: deque[Callable[[], None]] = deque()
         """Callbacks that `run` calls before the next inbox. Any thread may append one, and must then schedule `run`."""
+        self.between_steps: dict[Identity, tuple[Sequence[int], Callable[[Sequence[int]], None]]] = {}
+        """By slice: its connections that must not wait until a batch has passed, and the function that reads them."""
         self.pending_writes: set[Callable[[], None]] = set()
         """Callbacks that write an exit point's buffered rows. Its deliveries must not be handed over before that."""
         self.worked_ns = 0
@@ -49,6 +51,9 @@ class LocalLanes:
             has_time = True
             while has_time and (due or urgent):
                 if not urgent:
+                    for connections, read in self.between_steps.values():
+                        if connections:
+                            read(connections)
                     has_time = due.popleft().deliver(until_ns)
                 if urgent:
                     urgent.popleft()()

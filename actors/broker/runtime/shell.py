@@ -18,7 +18,7 @@ import logging
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from time import perf_counter_ns
@@ -196,6 +196,7 @@ class Shell:
         self.lanes = Lanes(own, secret, self, turn_ns=turn_ns, ack_every_ms=ack_every_ms, handover=self._handover)
         self.clients = Clients(self._dispatch_of_client, client_address, certificate_files)
         self.clients.tick_if_overdue = self._tick_if_overdue
+        self._is_reading = False  # whether a socket's callback runs the other slices, in the middle of its read
         self._drain_due = False  # whether `_drain`, which ends the turn, is scheduled
         self._drain_began_ns = 0
         self._turn_marks = deque([0], maxlen=3)  # the loop's time awake at the start of each of its latest iterations
@@ -267,6 +268,7 @@ class Shell:
         self.is_stopped = self._is_closed = True
         if self._ticker is not None:
             self._ticker.cancel()
+        self._handover.between_steps.pop(self._own, None)
         self.clients.close()
         self.lanes.close()
         if self.session_writer is not None:
@@ -365,8 +367,25 @@ class Shell:
         heartbeats, and the coordinator would declare this process dead.
         """
         if perf_counter_ns() - self._ticked_ns > TICK_OVERDUE_NS:
+            was_reading, self._is_reading = self._is_reading, True
             for inbox in list(self._handover.inboxes.values()):
                 inbox.tick()
+            self._is_reading = was_reading
+
+    def hurry(self, connections: Sequence[int]) -> None:
+        """Read the connections in this list, which may change, between the steps of each batch."""
+        self._handover.between_steps[self._own] = connections, self._read_hurried
+
+    def _read_hurried(self, connections: Sequence[int]) -> None:
+        """Read the acknowledgements of subscribers with small windows, and send or commit what they allow.
+
+        The event loop reads a socket once per batch, so such a subscriber would get one window per batch at most.
+        """
+        if self._is_reading:  # these bytes would overtake the ones that the callback still has
+            return
+        clients = filter(None, map(self.clients.sockets.get, tuple(connections)))
+        if sum(client.read_now() for client in clients):
+            self.end_turn()
 
     def tick_now(self) -> None:
         """Tick and flush without waiting for the timer."""

@@ -321,6 +321,8 @@ async def start_role(
             shell.clients.descriptors_max = point.parts.connections.descriptors_max
             prompt, gathering = point.parts.prompt_subscribers, shell.clients.gathering
             gathering.awaited = prompt.awaited
+            gathering.unhindered, gathering.had_turn = prompt.unhindered, prompt.received.had_turn
+            shell.hurry(prompt.hurried)
 
             def missing(number: int) -> int:
                 mqtt = getattr(point.parts.connections.sockets.get(number), "mqtt", None)
@@ -328,9 +330,7 @@ async def start_role(
 
             gathering.backlog.missing = missing
             moves = point.parts.handovers  # a batch takes several turns, and brings more relief than the backlog
-            gathering.has_undelivered = lambda: (
-                bool(handover and handover.due) or prompt.needs_cpu or moves.are_advancing
-            )
+            gathering.has_undelivered = lambda: bool(handover and handover.due) or moves.are_advancing
             point.parts.shedding.unread = gathering.backlog.reads.keys()
             shell.clients.waiting_fill = point.parts.connections.waiting_fill
             await shell.clients.configure(config.client_port, secret)

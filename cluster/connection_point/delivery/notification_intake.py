@@ -180,7 +180,7 @@ class NotificationIntake:
                         session, session.queue.last, [tokens[one] for one in duplicate_runs]
                     )
                 if duplicate_runs:
-                    self._prompt.hold(session, 0, tokens, duplicate_runs)
+                    self._prompt.hold(session, None, tokens, duplicate_runs)
             if summaries is not None:
                 chunk = summaries.addressed(session, chunk)
             chunk = self._permitted(session, chunk)
@@ -315,4 +315,4 @@ class NotificationIntake:
             self._table.touched[session.key & SESSION_MASK] = session
         if not session.queue.admits(position):
             self._tokens.hold_until_admitted(session, position, [tokens[run] for run in runs])
-        self._prompt.hold(session, len(chunk), tokens, runs)
+        self._prompt.hold(session, chunk, tokens, runs)

@@ -17,13 +17,22 @@ The own time is measured as TCP measures a round trip, for one window at a time.
 acknowledgement has arrived, so the whole time for which it may have been unread counts as the broker's. In a saturated
 process, a slow subscriber can therefore seem prompt. Its publishers then wait, the process gets idle time, and the
 measurement becomes exact. Each such mistake doubles the debt, so that the next one comes later.
+
+Only the publishers that a subscriber receives wait for it. Their acknowledgements are withheld, and in a busy process
+they also miss their turns in the backlog (`received_publishers.py`). A *narrow* subscriber, whose window is below
+AMPLE_WINDOW, is limited by its round trip and not by the CPU. Nobody misses a turn for it. The shell shortens the trip
+instead, by reading its acknowledgements between the steps of a batch.
 """
 
+from collections.abc import Collection
+from operator import itemgetter
 from typing import NamedTuple
 
 from cluster.config import Config
+from cluster.connection_point.delivery.received_publishers import ReceivedPublishers
 from cluster.connection_point.delivery.run_tokens import RunTokens, Token
 from cluster.connection_point.durable.settlement import Reader
+from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.interface import WINDOW_MIN
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.lag import Lag, Trip
@@ -50,6 +59,10 @@ PROVEN_US, QUEUED_WINDOWS, QUEUED_MIN = 3 * GRACE_US, 4, 512
 """After this time, a backlog's limit is this many windows. They keep the subscriber busy, and more only add latency."""
 CATCH_UP = 4
 """A subscriber with an older backlog gets one of this many notifications from it, before its publishers wait."""
+HURRIED_MAX = 16
+"""The most narrow subscribers that the shell reads between steps. Each costs a system call per step."""
+
+_publisher = itemgetter(0)
 
 
 class _Window(NamedTuple):
@@ -72,24 +85,35 @@ class PromptSubscribers:
         """The sessions, by number, for which publishers have waited since the last tick."""
         self.awaited: dict[int, Session] = {}
         """The sessions with a `lag`, by connection. The shell times its turns for them, and reads them first."""
+        self.hurried: list[int] = []
+        """The connections of narrow subscribers for which publishers wait. The shell reads them between steps."""
+        self.received = ReceivedPublishers(clock, table)
 
-    @property
-    def needs_cpu(self) -> bool:
-        """Whether publishers wait for deliveries that would be faster if this process accepted nothing meanwhile."""
-        lags = (one.lag for one in self.holding.values())
-        return self._clock.is_busy and any(lag and lag.holds and not 0 < lag.window < AMPLE_WINDOW for lag in lags)
+    def unhindered(self, connections: Collection[int]) -> Collection[int]:
+        """Return those of the backlog's connections that may have their turn, in their order."""
+        if not self.holding or not self._clock.is_busy:
+            return connections
+        behind = (at for at, one in self.holding.items() if one.lag and one.lag.holds and not is_narrow(one))
+        return self.received.without(connections, behind)
 
-    def hold(self, session: Session, count: int, tokens: list[Token], runs: list[int]) -> None:
-        """Make the publishers of the `count` newest notifications wait, if a prompt subscriber's queue is too long."""
-        if not session.queue.is_prompt or (excess := self._excess(session)) <= 0:
+    def hold(self, session: Session, chunk: Chunk | None, tokens: list[Token], runs: list[int]) -> None:
+        """Make the publishers of the newest notifications wait, if a prompt subscriber's queue is too long.
+
+        Args:
+            chunk: The notifications that have just been queued, or None if the runs are duplicates.
+        """
+        if not session.queue.is_prompt:
             return
-        if session.connection is None and not self._is_moving(session):
-            return
-        lag = session.lag or self._watch(session, count)
-        if excess > lag.older:
-            position = _sent(session) + session.queue.unsent()[0]
-            self._tokens.hold_until_sent(lag, position, [tokens[run] for run in runs])
-            self.holding[session.key & SESSION_MASK] = session
+        number, excess = session.key & SESSION_MASK, self._excess(session)
+        if excess > 0 and (session.connection is not None or self._is_moving(session)):
+            lag = session.lag or self._watch(session, 0 if chunk is None else len(chunk))
+            if excess > lag.older:
+                position = _sent(session) + session.queue.unsent()[0]
+                self._tokens.hold_until_sent(lag, position, [tokens[run] for run in runs])
+                self.holding[number] = session
+                self.received.watch(number)
+        if number in self.received.records and chunk is not None:
+            self.received.add(number, map(_publisher, chunk.runs))
 
     def observe(self, session: Session) -> None:
         """Measure a session that has been sent all that it can take, and release the publishers that may go on."""
@@ -125,6 +149,10 @@ class PromptSubscribers:
     def tick(self) -> None:
         """Let the next flush observe the sessions that hold publishers, also if their clients are silent."""
         sessions = self._table.sessions
+        narrow = [one.connection for one in self.holding.values() if one.connection is not None and is_narrow(one)]
+        self.hurried[:] = narrow[:HURRIED_MAX]
+        if self.received.records:
+            self.received.tick()
         self.holding = {at: one for at, one in self.holding.items() if one.lag and one.lag.holds and at in sessions}
         self._table.touched |= self.holding
 
@@ -164,6 +192,7 @@ class PromptSubscribers:
         lag.fill = 1 if is_full else window.fill
         if lag.trip is None and lag.fill:
             lag.trip = Trip(lag.acknowledged + window.in_flight, now_us)
+            lag.time_round_trip(now_us)
         lag.debt_us, lag.observed_us = min(max(debt_us, 0), max(lag.penalty_us, GRACE_US)), now_us
 
     def _decide(self, session: Session, lag: Lag) -> None:
@@ -199,6 +228,11 @@ class PromptSubscribers:
         if durable.settlement.reader is Reader.EXPECTED:  # its policy makes the publishers wait
             return False
         return durable.detached_ms is None or self._clock.now_ms - durable.detached_ms < RETURN_MS
+
+
+def is_narrow(session: Session) -> bool:
+    """Return whether a subscriber has a lasting backlog, and a window so small that its round trip is the limit."""
+    return session.lag is not None and 0 < session.lag.window < AMPLE_WINDOW
 
 
 def _sent(session: Session) -> int:

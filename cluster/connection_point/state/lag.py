@@ -3,6 +3,9 @@
 from collections import deque
 from dataclasses import dataclass, field
 
+MEAN_US = 250_000
+"""The time over which round trips are averaged. Single ones vary as much as the turns of the event loop."""
+
 
 @dataclass(slots=True)
 class Trip:
@@ -29,8 +32,18 @@ class Lag:
     older: float = 0
     """The part of the backlog that the queue had before it became prompt. Publishers do not wait for it."""
     trip: Trip | None = None
+    trips: int = 0  # how many have begun after the one at `counted_from_us`
+    counted_from_us: int = 0
+    round_trip_us: int = 0
+    """The recent mean time from one window to the next, with the broker's part. The status reports it."""
     debt_us: float = 0
     penalty_us: int = 0  # the debt with which it last became slow, or 0
     prompt_us: int = 0  # when it last became prompt again
     holds: deque[tuple[int, list[tuple[int, int]]]] = field(default_factory=deque)
     """The withheld acknowledgements, as (position in the order of sending, [(exit point, token)])."""
+
+    def time_round_trip(self, now_us: int) -> None:
+        """Record that a round trip begins, and so ends the one before."""
+        self.trips += 1
+        if (elapsed_us := now_us - (self.counted_from_us or self.began_us)) >= MEAN_US:
+            self.round_trip_us, self.trips, self.counted_from_us = elapsed_us // self.trips, 0, now_us

@@ -72,6 +72,17 @@ def test_a_subscriber_explains_the_other_connection_points_and_stays_a_warning(c
     assert metrics["slowed_publishers",] == 20
 
 
+def test_a_small_window_is_named_with_its_round_trip_and_blames_neither_the_cpu_nor_a_policy(cluster):
+    narrow = slowed("window:a:b") | {"slowing_window:a:b": 20, "slowing_round_trip_us:a:b": 12_340}
+    faults, (warning,) = cluster.report(30, {FIRST: slowed("elsewhere"), SECOND: narrow})
+    assert not faults
+    assert warning.endswith("the window of the subscriber 'a:b' (20 messages per round trip of 12.3 ms)")
+    (logged,) = cluster.log
+    assert "Receive Maximum" in logged
+    assert "block" not in logged
+    assert [cluster.metrics()["slowed_by", limit] for limit in ("process", "disk", "subscriber")] == [0, 0, 1]
+
+
 def test_the_publishers_of_all_connection_points_add_up(cluster):
     (fault,), warnings = cluster.report(11, {FIRST: slowed("elsewhere", 5), SECOND: slowed("disk", 5)})
     assert fault.endswith("store of connection_point 1")

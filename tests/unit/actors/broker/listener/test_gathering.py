@@ -274,6 +274,20 @@ async def test_the_backlog_waits_for_deliveries_but_not_for_ever(monkeypatch):
 
 
 @simulated
+async def test_only_the_publishers_of_a_lagging_subscriber_wait_and_not_for_ever(monkeypatch):
+    process, served = Overloaded(monkeypatch), []
+    process.gathering.unhindered = lambda connections: [number for number in connections if number >= 50]
+    process.gathering.had_turn = served.extend
+    await asyncio.sleep(0.01)
+    assert all(process.bytes_of(number) == process.sent[number] for number in range(50, 100))
+    assert sum(len(process.bytes_of(number)) for number in range(50)) == TURN_BYTES  # the first batch was overdue
+    monkeypatch.setattr("actors.broker.listener.gathering.time_ns", lambda: 1000 * (NOW_US + BACKLOG_PAUSE_US))
+    await asyncio.sleep(0.01)
+    assert sum(len(process.bytes_of(number)) for number in range(50)) == 2 * TURN_BYTES
+    assert served == [read.connection for read in process.reads]
+
+
+@simulated
 async def test_a_busy_client_whose_acknowledgements_are_awaited_goes_first(monkeypatch):
     process = Overloaded(monkeypatch)
     process.gathering.awaited = {99: None}
