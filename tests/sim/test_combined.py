@@ -10,7 +10,14 @@ from tests.sim.combined.roaming import ALONE
 from tests.sim.combined.scenario import play
 from tests.support.selection import slow
 
+SHARING = "away,sdk-publisher,sdk-session,mqtt-session"
 KNOWN = {
+    "message-freed-early": (0, "freed", SHARING),
+    "message-never-freed": (0, "holders", SHARING),
+    "payload-never-freed": (0, "liveness", SHARING),
+    "block-deleted-early": (0, "freed", SHARING),
+    "block-never-deleted": (0, "kept", SHARING),
+    "block-never-rewritten": (1, "kept", "worker-group,sink,away,sdk-publisher,sdk-session,mqtt-session"),
     "no-gate": (0, "hole", "aim,expiry,clean-start,sdk-publisher"),
     "matchers-change-early": (0, "hole", "aim,unsubscribe,sdk-publisher,mqtt-session"),
     "ended-session-acknowledges": (6, "hole", "aim,clean-start,sdk-publisher"),

@@ -53,7 +53,8 @@ def test_each_line_and_row_of_the_guarantees_has_a_mutant():
     rows = re.findall(r"^\| (.+?) \|", page.partition("\n## ")[0], re.MULTILINE)[1:]
     delivery = page.partition("\n## Delivery\n")[2].partition("\n## ")[0]
     lines = [re.match(r"\* \*\*(.+?)\.\*\*", line)[1] for line in delivery.splitlines() if line]
-    assert {title for title, proofs in PROMISES.items() if proofs} == {*rows, *lines, "Wills", "Rule results"}
+    others = "Wills", "The message store", "Rule results"
+    assert {title for title, proofs in PROMISES.items() if proofs} == {*rows, *lines, *others}
 
 
 def test_each_mutant_has_a_test():

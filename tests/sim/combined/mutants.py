@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cluster import messages
 from cluster.connection_point.durable.batches import NotifyBatch
-from cluster.connection_point.journal import RemoveRetained, RemoveRule
+from cluster.connection_point.journal import RemoveBlock, RemoveRetained, RemoveRule
 from cluster.connection_point.queue.chunk import joined
 from cluster.language.normal import OneOf
 from cluster.wire.frames import LeaseRenewed
@@ -92,7 +92,41 @@ PROGRESS, DIVISION = ".durable.delivery_progress.DeliveryProgress", ".migration.
 SOURCES, EXCHANGES = ".interest.own_sources.OwnSources", "mqtt.exchanges.Exchanges"
 SYNC = ".clients.clock_sync.ClockSync"
 
-MUTANTS = {
+
+def _free_with_first_holder(_, entries):
+    for message in entries.messages:
+        message.holders = 1
+
+
+def _keep_one_holder(old, store, entries):
+    for message in entries.messages:
+        message.holders += not message.holders
+    old(store, entries)
+
+
+def _keep_payload(store, message):
+    store._by_content[message.number] = message  # under a key that no queue asks for
+
+
+def _delete_thinned_blocks(old, store):
+    return old(store) + [RemoveBlock(block.first) for block in store._thinned]
+
+
+def _delete_no_block(old, store):
+    return [one for one in old(store) if type(one) is not RemoveBlock]
+
+
+STORE = ".durable.message_store.MessageStore"
+STORE_MUTANTS = {
+    "message-freed-early": before(f"{STORE}.release", _free_with_first_holder),
+    "message-never-freed": around(f"{STORE}.hold", _keep_one_holder),
+    "payload-never-freed": after(f"{STORE}._free", _keep_payload),
+    "block-deleted-early": around(f"{STORE}.gather", _delete_thinned_blocks),
+    "block-never-deleted": around(f"{STORE}.gather", _delete_no_block),
+    "block-never-rewritten": returns(f"{STORE}.tick"),
+}
+"""The explorer has these too."""
+MUTANTS = STORE_MUTANTS | {
     # Effects before their write, and duties that end too early
     "no-gate": returns(".journal.Journal.close_gate"),
     "matchers-change-early": around(".routing.changes.PendingChanges.create", _without_gate),

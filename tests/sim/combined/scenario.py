@@ -37,6 +37,7 @@ from tests.sim.combined.sources import Sources
 from tests.sim.combined.traffic import Traffic
 from tests.sim.processes import SharingAssembly
 from tests.sim.references import CheckedAssembly
+from tests.sim.stored_messages import StoredMessages
 from tests.support.cluster.invariants import check_durable_session
 from tests.support.users.tokens import token
 
@@ -84,6 +85,7 @@ class Run:
         self._workloads = [workload(self) for name, workload in workloads.items() if name in features]
         self.patch(machine, "HOUSEKEEPING_MS", rng.choice((200, machine.HOUSEKEEPING_MS)))
         self.faults, self.moves = Faults(self, self._workloads), Moves(self)
+        self._stored_messages = StoredMessages(self)
 
     def _config(self):
         rng, features = self.rng, self.features
@@ -188,7 +190,9 @@ class Run:
                 check_durable_session(session)
                 homes.append(session.client_id)
         stored = sum(len(disk.read().sessions) for disk in assembly.session_disks.values())
-        return None if stored == len(homes) == len(set(homes)) else f"{stored} sessions are stored for {homes}"
+        if not stored == len(homes) == len(set(homes)):
+            return f"{stored} sessions are stored for {homes}"
+        return self._stored_messages.unrest()
 
     async def play(self):
         await self.until(lambda: self.network.assembly.serving, lambda: "the cluster does not start")

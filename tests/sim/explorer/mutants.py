@@ -12,7 +12,7 @@ from cluster.language import encode_normal
 from cluster.language.filter import read_filter
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.wire.groups import group_of
-from tests.sim.combined.mutants import after, around, returns
+from tests.sim.combined.mutants import STORE_MUTANTS, after, around, returns
 from tests.sim.edge.mutants import together
 
 HANDOVERS = ".migration.handover.Handovers"
@@ -143,7 +143,7 @@ def _restore_without_hold(old, wills, recovered, sessions, _):
         old(wills, recovered, sessions, 0)
 
 
-MUTANTS = {
+MUTANTS = STORE_MUTANTS | {
     "window-stays-full": _full_window,
     "retained-come-again": returns("client.core.served.Served.connecting"),
     "receiver-sends-early": returns(".state.arrival.Arrival.keeps", value=False),

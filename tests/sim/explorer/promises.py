@@ -20,7 +20,7 @@ SEEDS = 12
 class Proof:
     """With the mutant, the schedule harms `client` in one of the ways that `kinds` lists.
 
-    victim: who is harmed instead, if that is one of the clients that `client` needs.
+    victim: who is harmed instead, if that is one of the clients that `client` needs, or the cluster.
     """
 
     mutant: str
@@ -51,7 +51,7 @@ class Proof:
         return None
 
 
-LOST = "lost|hole"
+LOST, CLUSTER = "lost|hole", "the cluster"
 HELD, PASSED, TAKEN = "cp:AboutHandover:held", "cp:PassClient", "cp:AboutHandover:taken"
 PROMISES = {
     # The lines of "Delivery" in docs/reference/guarantees.md
@@ -131,6 +131,14 @@ PROMISES = {
         Proof("move-holds-no-will", "tls-will-clean", "false will"),
         Proof("crash-holds-no-persistent-will", "will-persistent", "false will", "balance", fault=Fault("cp2", HELD)),
         Proof("living-copy-not-claimed", "will-clean", "false will", "balance", fault=Fault("cp2", TAKEN)),
+    ],
+    "The message store": [
+        Proof("message-freed-early", "sharing-offline", "freed", victim=CLUSTER),
+        Proof("message-never-freed", "sharing-offline", "holders", victim=CLUSTER),
+        Proof("payload-never-freed", "sharing-offline", "liveness", victim=CLUSTER),
+        Proof("block-deleted-early", "sharing-offline", "freed", victim=CLUSTER),
+        Proof("block-never-deleted", "sharing-offline", "kept", victim=CLUSTER),
+        Proof("block-never-rewritten", "sharing-offline", "kept", victim=CLUSTER),
     ],
     "Rule results": [
         Proof("rule-state-stays-behind", "rule-durable", "rule"),

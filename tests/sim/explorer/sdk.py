@@ -183,6 +183,14 @@ class BulkPublisher(Publisher):
         self.count += 1
 
 
+class Broadcaster(Publisher):
+    """Publishes a message for the whole fleet together with one for a single reader, so that they share a block."""
+
+    def beat(self):
+        self.publish("fleet/all")
+        self.publish("fleet/other")
+
+
 class Reader(Actor):
     """Reads one subscription.
 

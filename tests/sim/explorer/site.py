@@ -35,6 +35,7 @@ from tests.sim.explorer.states import actors_of
 from tests.sim.explorer.steps import Steps
 from tests.sim.explorer.wills import WILL_HOLD_S
 from tests.sim.processes import SharingAssembly
+from tests.sim.stored_messages import StoredMessages
 
 JOIN_S, BEFORE_S, START_S, STUCK_S = 0.5, 0.7, 1.5, 2.7
 BEAT_S = 0.45
@@ -75,6 +76,7 @@ class Site(Run):
         self.network = SiteNetwork(self._config(), self.rng, SharingAssembly if self.has_workers else Assembly)
         self.network.assembly.checks_messages = False
         self.ledger, self.faults, self.moves = Ledger(self), SiteFaults(self), Moves(self)
+        self._stored_messages = StoredMessages(self, lambda: self.blaming("the cluster"))
         self._steps = Steps(self, self._operation_step)
         self.actors = actors_of(self, (*self._operation.needs, *schedule.clients))
         self.network.on_instruction.append(self._instructed)

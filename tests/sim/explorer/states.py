@@ -33,6 +33,7 @@ def with_wills(state, device):
 
 # A publication of the SDK has QoS 1, so these need a device's.
 _exact = kind(mqtt.Subscriber, prefix="t/exact/", qos=2, window=3, replies=1, needs=["exact"])
+_of_fleet = {"prefix": "fleet/all", "needs": ["broadcaster", "fleet-reader", "fleet-at-0", "fleet-at-1"]}
 ALWAYS = {
     "p": sdk.Publisher,
     "q": kind(mqtt.Sensor, qos=1, persistent=True),
@@ -44,6 +45,11 @@ SUPPORT = {
     "flood": kind(sdk.BulkPublisher, topic="bulk/drop"),
     "blocked": kind(sdk.BulkPublisher, topic="bulk/block"),
     "keeper": sdk.Keeper,
+    "broadcaster": sdk.Broadcaster,
+    "fleet-reader": kind(sdk.Reader, prefix="fleet/", durable=True),
+    # The receivers of a move already have some or all of the messages that a session brings.
+    "fleet-at-0": kind(sdk.Absent, slot=0, prefix="fleet/all", durable=True),
+    "fleet-at-1": kind(mqtt.Subscriber, slot=1, prefix="fleet/all", persistent=True, window=FULL, replies=5),
     "fridge": widening.Fridge,
     "exact": kind(mqtt.Sensor, qos=2, persistent=True, slot=0),
     "will-watcher": wills.Watcher,
@@ -118,6 +124,12 @@ STATES = {
         "offline-durable": kind(sdk.Absent, durable=True),
         "offline-persistent": kind(mqtt.Absent, persistent=True),
         "offline-qos0": kind(mqtt.Absent, persistent=True, qos=0),
+    },
+    # These hold the same messages, and each has acknowledged another number of them.
+    "sharing": {
+        "sharing-offline": kind(sdk.Absent, durable=True, **_of_fleet),
+        "sharing-behind": kind(sdk.Behind, durable=True, window=FULL, **_of_fleet),
+        "sharing-persistent": kind(mqtt.Subscriber, persistent=True, window=FULL, replies=3, **_of_fleet),
     },
     "rule": in_all_sessions("rule", sdk.Counting, mqtt.Counting) | {"condition": services.Condition},
     "will": with_wills("will", wills.Returning),
