@@ -116,6 +116,8 @@ class Receiver(Subscriber):
         """It disconnects once it has subscribed and has this many messages. With None, it stays."""
         self.keys: list[int] = []
         self.corrupt = 0
+        self.completed_at = 0.0
+        """When the last message had arrived whole."""
         self._may_repeat = 0  # how many of the first keys arrived before a connection was lost
         self._key = self._position = self._size = 0  # of the message that is arriving
         self._held_acks = b""
@@ -174,6 +176,7 @@ class Receiver(Subscriber):
         if self._position == self._size:
             self.crowd.delivered += not (self._may_repeat and self._key in self.keys)
             self.keys.append(self._key)
+            self.completed_at = self.crowd.now
 
 
 def audit_each(publishers: Sequence[Publisher], receivers: Iterable[Receiver]) -> Counter[str]:

@@ -1,7 +1,7 @@
 """Stress what clients share: one message to a whole fleet, a full budget, and the broker's time in a storm.
 
-    uv run python -m bench.stress --baseline ../previous
-    uv run python -m bench.stress offline one-at-a-time --brokers kittiwake mosquitto --rounds 3
+    uv run --dev python -m bench.stress --baseline ../previous
+    uv run --dev python -m bench.stress offline one-at-a-time --brokers kittiwake mosquitto --rounds 3
 
 Every run starts a new broker, and a ledger checks every delivery. The result is a Markdown table, in which a broker
 that crashes, hangs or loses a message has "failed" and the reason. The exit status is 1 if this checkout fails a case.
@@ -24,7 +24,7 @@ from bench.common.printing import exit_status, show
 from bench.common.servers import find_program
 from bench.overload.mqtt.network import raise_file_limit
 from bench.peers import BASELINE, OWN, PROGRAMS
-from bench.stress import fan_out
+from bench.stress import fan_out, floods, forgotten, uploads
 from bench.stress.run import Outcome, Run
 from bench.stress.server import Server
 from bench.stress.size import FULL, SMALL
@@ -32,6 +32,8 @@ from bench.sweep.other_brokers import MOSQUITTO, RABBITMQ
 from bench.sweep.report import markdown_table
 
 BROKERS = (OWN, BASELINE, MOSQUITTO, RABBITMQ)
+PERIODIC = "persistence true\n"
+"""Mosquitto's default saving, for loads in which writing its whole database after every change would be all it does."""
 
 Outcomes = Mapping[str, Sequence[Outcome]]
 """The rounds of one case, by broker."""
@@ -51,6 +53,10 @@ CASES = {
     "file-scale-in": Case(fan_out.file_and_scale_in, "the same, while two workers become one", peers=()),
     "offline": Case(fan_out.offline, "100 readings to 5,000 offline sessions"),
     "one-at-a-time": Case(fan_out.one_at_a_time, "100 readings to 1,000 connected sessions", (MOSQUITTO, RABBITMQ)),
+    "forgotten": Case(forgotten.alarms, "alarms while forgotten sessions fill the budget", persistence=PERIODIC),
+    "storm": Case(floods.storm, "1 MB, 1,900 commands and paho clients in a storm", persistence=PERIODIC),
+    "uploads": Case(uploads.at_once, "300 uploads of 2.9 MB, with 700 MB to spare", persistence=PERIODIC),
+    "window": Case(floods.small_window, "a fleet beside a subscriber with a window of 20", persistence=PERIODIC),
 }
 
 

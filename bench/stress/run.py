@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from bench.common.process import processor_s
 from bench.common.workers import Workers
-from bench.overload.mqtt.network import Address, stop
+from bench.overload.mqtt.network import Address, call, stop
 from bench.stress.clients import Crowd, Publisher, Receiver, audit_each
 from bench.stress.meter import Meter, metering
 from bench.stress.server import Server
@@ -62,6 +62,10 @@ class Run:
                 await asyncio.sleep(IDLE_S)  # a crash closes the sockets before it ends the process
                 raise FailureError(f"{self.crowd.disconnects:,} clients were disconnected")
             await asyncio.sleep(0)
+
+    async def call(self, name: str, method: str, *arguments: Any) -> Any:
+        """Call a method of the load in a named process."""
+        return await call(self.workers, name, method, *arguments)
 
     async def until_idle(self) -> None:
         """Wait a few seconds at most for the work that the broker does after its replies."""

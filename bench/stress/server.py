@@ -16,6 +16,8 @@ from bench.sweep.other_brokers import MOSQUITTO, RABBITMQ
 
 STOP_S = 10.0
 """A broker that has not stopped after this time is killed."""
+ERLANG_RESERVES = 3
+"""RabbitMQ gets this multiple of the spare address space: with 1,000 queues, it reserves gigabytes in advance."""
 
 
 class Server:
@@ -45,7 +47,7 @@ class Server:
             self.broker, self.check = node.broker, node.check_queues
         else:
             self.broker = await enter(other_broker(MOSQUITTO, self._directory, LOSSLESS_MOSQUITTO + self._persistence))
-        self.leave_spare(self._spare_mb)
+        self.leave_spare(self._spare_mb * (ERLANG_RESERVES if self._name == RABBITMQ else 1))
 
     def leave_spare(self, spare_mb: float) -> None:
         """Limit the address space of each process on the data path to its present size and this much more."""

@@ -22,7 +22,7 @@ def outcome_of(capsys, case, broker, *options):
 
 
 @pytest.mark.full(after=1)
-@pytest.mark.parametrize("case", ["file", "file-kill", "offline", "one-at-a-time"])
+@pytest.mark.parametrize("case", ["file", "file-kill", "offline", "one-at-a-time", "uploads"])
 def test_kittiwake_passes_the_case(case, capsys):
     outcome = outcome_of(capsys, case, "kittiwake")
     assert outcome.failure is None
@@ -30,10 +30,20 @@ def test_kittiwake_passes_the_case(case, capsys):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("case", ["file", "offline", "one-at-a-time"])
+@pytest.mark.parametrize("case", ["file", "offline", "one-at-a-time", "forgotten", "uploads"])
 def test_mosquitto_passes_the_case(case, capsys):
     needs_programs("mosquitto")
     assert outcome_of(capsys, case, "mosquitto").failure is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("case", "title"), [("storm", "the storm's readings/s"), ("window", "the subscriber's fleet, readings/s")]
+)
+def test_the_ledger_of_a_flood_balances(case, title, capsys):
+    outcome = outcome_of(capsys, case, "kittiwake")
+    assert outcome.failure is None
+    assert title in outcome.results
 
 
 @pytest.mark.slow
