@@ -23,7 +23,6 @@ client_trust       the clients' authorities and revocation lists: who is revoked
 forged_chains      keeps a forged certificate from being blamed on a revocation list
 der                reads fields of certificates and revocation lists
 gathering          batches small messages from many clients
-backlog            lets the clients of an overloaded process take turns
 polling            reads the sockets of mostly idle devices once per batch
 open_files         raises the open-file limit
 pausable           read-side backpressure for asyncio protocols

@@ -28,8 +28,8 @@ from itertools import accumulate, islice
 from time import monotonic_ns, perf_counter_ns, time_ns
 
 from actors.broker.listener import polling
-from actors.broker.listener.backlog import Backlog
 from actors.broker.listener.client_socket import ClientSocket
+from cluster.connection_point.endpoints.backlog import Backlog
 from cluster.messages import ClientBytes, ClientReads, Event
 from cluster.mqtt.plain_reading import MANY_PUBACKS, PUBACK_BYTES
 

@@ -5,7 +5,6 @@ from itertools import count
 
 import pytest
 
-from actors.broker.listener.backlog import CLIENT_BYTES
 from actors.broker.listener.gathering import (
     BACKLOG_PAUSE_US,
     BACKLOG_US,
@@ -17,6 +16,7 @@ from actors.broker.listener.gathering import (
     Gathering,
     Pace,
 )
+from cluster.connection_point.endpoints.backlog import CLIENT_BYTES
 from cluster.messages import ClientBytes, ClientReads
 from tests.support.conversation import simulated
 
