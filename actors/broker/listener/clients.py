@@ -390,7 +390,8 @@ class Clients:
         if connection in self.sockets and connection not in self.paused:
             self.gathering.release(connection)
             (self.sockets[connection].pause if is_paused else self.sockets[connection].resume)()
-            if is_paused and len(self.gathering.backlog.paused) > BACKLOGGED_CROWD:
+            is_mqtt = self.sockets[connection].PROTOCOL  # an SDK client's window bounds its unread bytes
+            if is_paused and is_mqtt and len(self.gathering.backlog.paused) > BACKLOGGED_CROWD:
                 limit_unread(self.sockets[connection].tcp, READ_BYTES)
 
     # Callbacks from the sockets ----------------------------------------------------------------------------------

@@ -15,9 +15,10 @@ A saturated process makes its rounds longer and larger, because their fixed cost
 time to spare makes them shorter.
 
 In an overloaded process, a turn that served every socket could take seconds. So once a turn has enough work, the
-publications of busy MQTT clients wait in the backlog (`backlog.py`), and each batch takes only some of them. Everything
-else goes first: acknowledgements, pings, logins, and a short message of a client that has been silent. A client that
-was silent only because it waited for its PUBACK is busy: in a large fleet, that wait alone takes a second.
+publications of busy clients wait in the backlog (`connection_point/endpoints/backlog.py`), and each batch takes only
+some of them. Everything else goes first: acknowledgements, pings, logins, the rest of a packet that has begun, and a
+short message of a client that has been silent. A client that was silent only because it waited for its PUBACK is busy:
+in a large fleet, that wait alone takes a second.
 """
 
 import asyncio
@@ -27,13 +28,22 @@ from enum import Enum, auto
 from itertools import accumulate, islice
 from time import monotonic_ns, perf_counter_ns, time_ns
 
+import msgspec
+
 from actors.broker.listener import polling
 from actors.broker.listener.client_socket import ClientSocket
 from cluster.connection_point.endpoints.backlog import Backlog
 from cluster.messages import ClientBytes, ClientReads, Event
 from cluster.mqtt.plain_reading import MANY_PUBACKS, PUBACK_BYTES
+from cluster.wire.frames import Compressed, Consumed, Original, Publish, Settle
 
 CONNECT, PUBLISH, PUBACK, PUBREC, PUBREL, PUBCOMP = 0x10, 0x30, 0x40, 0x50, 0x60, 0x70
+TAG_AT = 5
+"""The offset of an SDK frame's tag, which follows its length and the header of its array."""
+PUBLISHING_TAGS, ACKNOWLEDGING_TAGS = (
+    {msgspec.msgpack.encode(kind.__struct_config__.tag) for kind in kinds}
+    for kinds in ((Publish, Original, Compressed), (Consumed, Settle))
+)
 SMALL_BYTES = 2048
 SILENT_US = 40_000
 """A client's small message is delayed for batching only if the client had been silent for at least this long."""
@@ -141,27 +151,26 @@ class Gathering:
         elif now_us - self.turn_began_us > self.turn_us and self.wait_ms and len(data) <= SMALL_BYTES:
             self._is_behind = True
         if connection in self.backlog.reads:
-            self.backlog.add(read)
+            self.backlog.add(read, is_mqtt=is_mqtt)
             return True
-        if (
-            len(data) > SMALL_BYTES
-            and connection not in self._waiting
-            and self.backlog.missing(connection) >= len(data)
-        ):
-            self._dispatch(read)
-            return False
         if (
             self.backlog.reads
             or len(self._waiting) > SATURATED_READS_MAX // 2
             or self._waiting_bytes > self._scale * TURN_BYTES
             or now_us - self.turn_began_us > self.backlog_us
-        ) and (is_mqtt and self._is_heavy(read, silent_us)):
-            if connection in self._waiting:
-                self.backlog.add(self._waiting.pop(connection))
-            self.backlog.add(read)
-            if len(self.backlog.reads) == 1:
-                self._dispatch_soon()
-            return True
+        ) and (is_mqtt or self.backlog.has_mqtt_contention(now_us)):
+            if len(data) > SMALL_BYTES and connection not in self._waiting and (rest := self.backlog.rest_in(read)):
+                self._dispatch(ClientBytes(connection, data[:rest], now_us))
+                if rest == len(data):
+                    return False
+                read = ClientBytes(connection, data := data[rest:], now_us)
+            if self._is_heavy(read, silent_us) if is_mqtt else self._is_heavy_frame(read, silent_us):
+                if connection in self._waiting:
+                    self.backlog.add(self._waiting.pop(connection), is_mqtt=is_mqtt)
+                self.backlog.add(read, is_mqtt=is_mqtt)
+                if len(self.backlog.reads) == 1:
+                    self._dispatch_soon()
+                return True
         if connection in self._waiting:
             earlier = self._waiting[connection]
             if (self._is_behind or len(self._waiting) > TURN_READS) and len(earlier.data) + len(data) <= SMALL_BYTES:
@@ -203,6 +212,13 @@ class Gathering:
         if kind == CONNECT:
             return b"MQ" not in data[:9]
         return not (kind in (PUBACK, PUBREC, PUBCOMP) and first_bytes <= 6)
+
+    def _is_heavy_frame(self, read: ClientBytes, silent_us: int) -> bool:
+        """Like `_is_heavy`, for an SDK client's read."""
+        tag = read.data[TAG_AT : TAG_AT + 1]
+        if len(read.data) <= SMALL_BYTES:
+            return tag in PUBLISHING_TAGS and (silent_us < self._light_us or read.connection in self._waiting)
+        return tag not in ACKNOWLEDGING_TAGS
 
     @property
     def _longest_round_ms(self) -> int:
@@ -297,6 +313,8 @@ class Gathering:
         if reads:
             began_ns = perf_counter_ns()
             self._dispatch(ClientReads(reads))
+            if self.backlog.reads and (rests := self.backlog.take_rests(time_ns() // 1000)):
+                self._dispatch(ClientReads(rests))
             self._fit_turn(count, (perf_counter_ns() - began_ns) // 1000)
         self._is_behind = bool(self._waiting) and self._turn_reads < TURN_READS
         if self._waiting or (self.backlog.reads and self._next_in_backlog()):
@@ -319,7 +337,7 @@ class Gathering:
         if connections := self._next_in_backlog() if may_wait else backlog.reads:
             if len(connections) == len(backlog.reads):
                 self._taken_us, self._light_us = now_us, min(max(backlog.wait_us(now_us), SILENT_US), LIGHT_US_MAX)
-            reads += backlog.take(list(islice(connections, count)), size, now_us)
+            reads += backlog.take_batch(connections, count, size, now_us)
         served = dict.fromkeys([read[0] for read in reads], now_us)
         self._heard_us |= served
         self.had_turn(served)
@@ -353,6 +371,7 @@ class Gathering:
         self._written_us.pop(connection, None)
         self._was_sporadic.discard(connection)
         self._pass_on(connection)
+        self.backlog.closed(connection)
 
     def _pass_on(self, connection: int) -> None:
         if connection in self._waiting:

@@ -323,12 +323,8 @@ async def start_role(
             gathering.awaited = prompt.awaited
             gathering.unhindered, gathering.had_turn = prompt.unhindered, prompt.received.had_turn
             shell.hurry(prompt.hurried)
-
-            def missing(number: int) -> int:
-                mqtt = getattr(point.parts.connections.sockets.get(number), "mqtt", None)
-                return mqtt._reader._needed - mqtt._reader.pending if mqtt and mqtt._reader.pending else 0
-
-            gathering.backlog.missing = missing
+            gathering.backlog.missing_bytes = point.parts.connections.missing_bytes
+            point.parts.connections.held_back = gathering.backlog.paused
             moves = point.parts.handovers  # a batch takes several turns, and brings more relief than the backlog
             gathering.has_undelivered = lambda: bool(handover and handover.due) or moves.are_advancing
             point.parts.shedding.unread = gathering.backlog.reads.keys()

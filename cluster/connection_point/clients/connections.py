@@ -176,6 +176,10 @@ class Connections:
         """Return how many client sockets may be open. A fleet may return before its old connections have timed out."""
         return min(self.possible or 0, 2 * self._limits.connections)
 
+    def missing_bytes(self, number: int) -> int:
+        """Return how many bytes the packet or frame that a socket has begun still lacks."""
+        return 0 if (endpoint := self.sockets.get(number)) is None else endpoint.missing_bytes
+
     def waiting_fill(self) -> float:
         return len(self._waiting) / self._limits.waiting_clients
 
@@ -328,6 +332,7 @@ class Connections:
     def check(self, former_ms: int) -> None:
         """Close the connections that have timed out, and ping the others. `former_ms` is the previous Tick's time."""
         now_ms, heartbeat_ms = self._clock.now_ms, self._timing.client_heartbeat_ms
+        read_ms = now_ms - self._clock.unread_us // 1000  # later bytes may still wait for their turn
         self.refusal_log.tick()
         self.loss_log.tick()
         self.traces.tick()
@@ -358,10 +363,10 @@ class Connections:
                 awaited = "CONNECT" if connection.is_mqtt else "Hello"
                 awaited = awaited if connection.pending_hello is None else "reply from the coordinator"
                 bye = Bye("timeout", f"no {awaited} within {login_ms} ms")
-            elif connection.partial_ms is not None and now_ms - connection.partial_ms > self._limits.partial_frame_ms:
+            elif connection.partial_ms is not None and read_ms - connection.partial_ms > self._limits.partial_frame_ms:
                 bye = Bye("timeout", f"a frame was not complete within {self._limits.partial_frame_ms} ms")
             elif (
-                session is not None and not connection.is_translated and now_ms - connection.heard_ms > self.silence_ms
+                session is not None and not connection.is_translated and read_ms - connection.heard_ms > self.silence_ms
             ):
                 bye = Bye("timeout", f"silent for {now_ms - connection.heard_ms} ms")
             elif session is not None and session.holds:

@@ -277,6 +277,21 @@ def test_the_upload_of_a_client_that_has_reconnected_is_read_before_its_socket_i
     assert site.roles[FORWARDER].gauges()["accepted"] == 1
 
 
+@PROTOCOLS
+@PLACES
+def test_a_client_that_waits_for_its_turn_in_an_overload_does_not_time_out(protocol, is_forwarded):
+    site = Site()
+    client = site.login(protocol, is_forwarded=is_forwarded, keep_alive=10)
+    site.roles[FORWARDER].machine.parts.connections.held_back = {client}
+    for elapsed_ms in range(0, 45_000, TICK_MS):
+        site.time_ms += TICK_MS
+        for peer in (COORDINATOR_PEER, *site.roles):
+            site.feed(peer, Tick(site.time_ms, unread_us=1000 * elapsed_ms * (peer == FORWARDER)))
+        site.settle()
+    assert not site.closed
+    assert protocol == "sdk" or len(site.got(client, PingrespPacket)) >= 6
+
+
 def test_a_large_connect_waits_without_timing_out():
     site = Site()
     slow = site.stall()

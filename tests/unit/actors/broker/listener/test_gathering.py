@@ -18,6 +18,9 @@ from actors.broker.listener.gathering import (
 )
 from cluster.connection_point.endpoints.backlog import CLIENT_BYTES
 from cluster.messages import ClientBytes, ClientReads
+from cluster.wire.codec import encode_frame
+from cluster.wire.frames import Consumed, Pong
+from tests.support.cluster.connection_point import publish
 from tests.support.conversation import simulated
 
 NOW_US = 10_000_000
@@ -293,6 +296,53 @@ async def test_a_busy_client_whose_acknowledgements_are_awaited_goes_first(monke
     process.gathering.awaited = {99: None}
     await asyncio.sleep(0)
     assert process.reads[0].connection == 99
+
+
+def later(monkeypatch, elapsed_us):
+    monkeypatch.setattr("actors.broker.listener.gathering.time_ns", lambda: 1000 * (NOW_US + elapsed_us))
+    return NOW_US + elapsed_us
+
+
+@simulated
+async def test_a_new_burst_goes_before_an_old_storm(monkeypatch):
+    process, commands = Overloaded(monkeypatch), b"\x32" + bytes(20 * CLIENT_BYTES)
+    process.gathering.take(ClientBytes(100, commands, later(monkeypatch, 2_000_000)))
+    await asyncio.sleep(0.001)
+    last = max(place for place, read in enumerate(process.reads) if read.connection == 100)
+    assert process.bytes_of(100) == commands
+    assert sum(len(read.data) for read in process.reads[:last] if read.connection != 100) <= len(commands)
+
+
+@simulated
+async def test_a_packet_that_has_begun_needs_no_further_turn(monkeypatch):
+    process, size = Overloaded(monkeypatch), 20 * CLIENT_BYTES
+    process.gathering.backlog.missing_bytes = lambda number: size - len(process.bytes_of(0)) if number == 0 else 0
+    await asyncio.sleep(0)
+    assert process.bytes_of(0) == process.sent[0]
+    process.gathering.take(ClientBytes(0, bytes(size - 3 * CLIENT_BYTES) + b"\x32 the next", NOW_US))
+    assert (len(process.bytes_of(0)), process.gathering.held_bytes(0)) == (size, 10)
+
+
+@pytest.mark.parametrize(
+    ("frame", "waits"),
+    [(publish(1, 1000), True), (Consumed(5), False), (Pong(), False)],
+    ids=["Publish", "ack", "Pong"],
+)
+@simulated
+async def test_an_sdk_publisher_takes_turns_with_mqtt_clients(monkeypatch, frame, waits):
+    process = Overloaded(monkeypatch)
+    process.gathering.take(ClientBytes(100, encode_frame(frame), NOW_US), is_mqtt=False)
+    assert (100 in process.gathering.backlog.reads) == waits
+    await asyncio.sleep(0.001)
+    assert process.bytes_of(100) == encode_frame(frame)
+
+
+@simulated
+async def test_sdk_publishers_do_not_wait_without_mqtt_clients():
+    gathering = Gathering((events := []).append, lambda *_: None)
+    gathering.backlog_us = -1  # every turn is too long
+    gathering.take(read := ClientBytes(1, encode_frame(publish(1, 1000)), NOW_US), is_mqtt=False)
+    assert events == [read]
 
 
 @pytest.mark.parametrize("end", [Gathering.closed, Gathering.hurry])
