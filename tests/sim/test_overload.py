@@ -68,12 +68,12 @@ class Client:
 class Broker:
     """One process with all layers. Each turn reads every socket, as an event loop does, and then commits."""
 
-    def __init__(self, commit_us=0):
+    def __init__(self, commit_us=0, config=CONFIG):
         self.now_us = self._ticked_us = 1_000_000
         self.clients, self.slowed, self.unread_us = [], set(), 0
         self._commit_us, self._stored_us, self._last_turn_us = commit_us, 0, 0
         self._assembly = Assembly(
-            CONFIG, lambda _, number, data: self.clients[number - 1].receive(data), now_ms=lambda: self.now_us // 1000
+            config, lambda _, number, data: self.clients[number - 1].receive(data), now_ms=lambda: self.now_us // 1000
         )
         while not self._assembly.serving:
             self.run(0.01)
@@ -340,3 +340,12 @@ def test_the_limit_of_a_small_window_is_reported_with_its_round_trip(commit_us):
     assert broker.gauges[WINDOW_GAUGE + subscriber.name] == 20
     trips = (len(subscriber.received) - before) / 20
     assert broker.gauges[ROUND_TRIP_GAUGE + subscriber.name] == pytest.approx(500_000 / trips, rel=0.5)
+
+
+def test_publishers_go_on_while_a_small_window_works_off_its_first_backlog():
+    broker = Broker(20_000, Config())
+    broker.subscriber(window=20)
+    broker.flood(0.5)
+    assert broker.gauges["durable_queued"] > 1500
+    assert broker.flood(2) > 200
+    assert not broker.gauges["dropped"]

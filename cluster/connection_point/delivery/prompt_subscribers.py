@@ -136,8 +136,8 @@ class PromptSubscribers:
         smallest = AMPLE_WINDOW if session.permission.limits.stall_ms == 0 else WINDOW_MIN
         if window.size < smallest or now_us - lag.progress_us > STUCK_US:
             lag.debt_us = max(lag.debt_us, GRACE_US)
-        elif now_us - lag.began_us > PROVEN_US and connection is not None:
-            lag.window = window.size
+        elif now_us - lag.began_us > PROVEN_US and connection is not None and lag.window != window.size:
+            self._prove(session, lag, window.size)
         self._decide(session, lag)
         excess = self._excess(session)
         lag.older = max(min(lag.older - progress / CATCH_UP, excess), 0)
@@ -176,6 +176,13 @@ class PromptSubscribers:
         self._tokens.release_sent(lag)
         self.awaited.pop(lag.connection or 0, None)
         session.lag, session.queue.is_prompt = None, True
+
+    def _prove(self, session: Session, lag: Lag, window: int) -> None:
+        """Lower the limit of a backlog that has lasted to a few windows."""
+        former_excess = max(self._excess(session), 0)
+        lag.window = window
+        if is_narrow(session):  # it needs seconds for the difference, in which its publishers would stand still
+            lag.older += max(self._excess(session) - former_excess, 0)
 
     def _measure(self, lag: Lag, window: _Window, connection: Connection | None) -> None:
         """Add the own time since the last call to the debt, and time the next window once the last is acknowledged."""
