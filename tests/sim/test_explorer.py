@@ -96,6 +96,13 @@ def test_a_retained_message_is_not_repeated_by_its_retransmission_after_a_crash(
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("fault", ["--hold ep0>cp1 --fault cp1", "--hold ep0>cp2 --fault ep0"])
+def test_a_new_subscription_gets_a_retained_message_that_had_matched_nothing_before_a_crash(fault):
+    done = explore(f"--replay --operation balance --setup stored --clients widening {fault} --step stuck")
+    assert done.stdout.endswith("\npassed\n"), done.stdout[-2000:]
+
+
+@pytest.mark.full
 def test_a_retransmission_that_a_moved_session_discards_does_not_hide_a_retained_message():
     schedule = "--first 6 --clients widening-durable,widening-clean --hold cp2>ap0 --fault cp2 --step stuck"
     done = explore(f"--replay --operation connection-point-in --setup defaults {schedule}")

@@ -8,7 +8,7 @@ An `Initial` (`retained/initial.py`) is one subscription's progress. The methods
 `initial.number` the subscription's.
 """
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from itertools import chain, islice, takewhile
 
@@ -19,8 +19,11 @@ from cluster.connection_point.delivery.split_messages import forwarder_takes, is
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import Journal, SaveWatermarks
 from cluster.connection_point.queue import deduplication
+from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.interface import SessionQueue
-from cluster.connection_point.retained.initial import Initial, frame_of
+from cluster.connection_point.queue.marks import matches_of
+from cluster.connection_point.retained.initial import Initial, Origin, frame_of
+from cluster.connection_point.retained.retransmissions import Retransmissions
 from cluster.connection_point.retained.searches import PAGE_MESSAGES
 from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.retained.uplink_marks import UplinkMarks
@@ -251,6 +254,30 @@ class InitialDelivery:
             self._retained.searches.forget(number, initial)
 
 
+def record_retransmissions(session: Session, chunk: Chunk, written: Iterable[tuple[str, int, int]]) -> None:
+    """Record a session's live matches for the subscriptions that await retained messages (`Deliver.written`).
+
+    Call this before anything removes matches, because a missing one counts as proof that it was never delivered.
+    """
+    last_written = {(publisher, instance): sequence for publisher, instance, sequence in written}
+    for _, (number, publisher, instance, sequence) in matches_of(chunk):
+        origin, records = (publisher, instance), _retransmitted(session, number)
+        if records is not None and (origin in last_written or origin in records):
+            records.setdefault(origin, Retransmissions()).add(sequence, last_written.get(origin, 0))
+            if session.durable is not None:
+                session.durable.save()
+
+
+def _retransmitted(session: Session, number: int) -> dict[Origin, Retransmissions] | None:
+    """Return where a subscription's retransmissions are recorded, or None if it awaits no retained messages."""
+    if session.durable is not None and session.residence.is_arriving:
+        reservations = session.durable.reservations
+        reservations.early = reservations.early or {}
+        return reservations.early.setdefault(number, {})
+    initial = session.subscriptions.serving.get(number)
+    return None if initial is None else initial.retransmitted
+
+
 def _end(session: Session, number: int) -> None:
     """Delete the record of a subscription's retained messages."""
     initials = session.subscriptions.initials
@@ -261,6 +288,8 @@ def _end(session: Session, number: int) -> None:
 
 def _move_older_values(session: Session, initial: Initial, older: OlderValues) -> bool:
     """Move the older values of the newly found retained messages ahead of them. Return whether there were any."""
+    if initial.retransmitted:
+        older.drop_superseded(initial)
     results = initial.new_keyed_results()
     if not results or not session.queue.queued:
         return False

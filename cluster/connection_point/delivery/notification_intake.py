@@ -12,6 +12,7 @@ from operator import itemgetter
 
 import numpy as np
 
+from cluster.connection_point.delivery.initial_delivery import record_retransmissions
 from cluster.connection_point.delivery.notification_shares import can_merge, merged, shares
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
 from cluster.connection_point.delivery.prompt_subscribers import PromptSubscribers
@@ -161,6 +162,8 @@ class NotificationIntake:
                     parts = splits.restored_for_replays(session, for_replays)
                 for part in parts:
                     self._replays.collect(session, part, message.written)
+            if message.written or session.subscriptions.serving:
+                record_retransmissions(session, chunk, message.written)
             repeated_splits: Collection[int | None] = ()
             if (
                 duplicates

@@ -21,6 +21,10 @@ from itertools import dropwhile, takewhile
 from operator import attrgetter
 from typing import NamedTuple
 
+import numpy as np
+
+from cluster.connection_point.queue.chunk import Chunk
+from cluster.connection_point.queue.marks import matches_of
 from cluster.connection_point.retained.initial import Initial, Origin
 from cluster.connection_point.state.records import Session
 from cluster.messages import RetainedPublication
@@ -71,6 +75,29 @@ class OlderValues:
         self._session = session
         self._is_mqtt = is_mqtt
         self._waiting: _Waiting | None = None
+
+    def drop_superseded(self, initial: Initial) -> None:
+        """Drop a subscription's queued live matches that a retained message supersedes (`retained/retransmissions.py`).
+
+        They can neither follow that message, nor precede it in a subscription whose retained messages come first.
+        """
+        session = self._session
+        can_go_ahead = self._is_mqtt and initial.number not in session.rule_subscriptions
+        if can_go_ahead or not initial.supersede():
+            return
+
+        def narrowed(chunk: Chunk) -> Chunk:
+            if chunk.facts:
+                return chunk
+            matches = (match for _, match in matches_of(chunk))
+            kept = [one[0] != initial.number or not initial.drops(one[1:3], one[3]) for one in matches]
+            return chunk.with_hits(np.array(kept))
+
+        if session.durable is None:
+            session.outbox.narrow_behind(session.subscriptions.ahead_upto, narrowed)
+        else:
+            session.durable.reservations.drop_superseded(initial.number)
+        self._waiting = None
 
     def move_ahead(self, initial: Initial, results: Iterable[RetainedPublication]) -> bool:
         """Put the notifications that must precede these results ahead of them. Return whether there were any.

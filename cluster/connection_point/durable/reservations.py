@@ -12,7 +12,7 @@ in the queue, because none of them can have been sent.
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from itertools import islice
+from itertools import islice, takewhile
 
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import Entries, ordinary_envelope
@@ -20,7 +20,8 @@ from cluster.connection_point.durable.message_store import MessageStore
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.queue.interface import HeldSubscription
-from cluster.connection_point.retained.initial import Initial
+from cluster.connection_point.retained.initial import Initial, Origin
+from cluster.connection_point.retained.retransmissions import Retransmissions
 from cluster.connection_point.retained.store import EntryId
 from cluster.helpers.empty import NO_DICT, NO_LIST
 from cluster.messages import RetainedPublication
@@ -35,6 +36,8 @@ SavedRange = tuple[int, int, int, EntryId | None]
 """A saved range of reserved queue positions: (subscription, next position, last position, last publication's id)."""
 Given = tuple[int, str, int, list[int]]
 """(subscription number, publisher, instance, sequences) of queued retained messages, whose live copies are dropped."""
+Retransmitted = dict[int, dict[Origin, Retransmissions]]
+"""`Initial.retransmitted`, by subscription number."""
 
 
 @dataclass(slots=True)
@@ -49,7 +52,7 @@ class ReservedRange:
 class Reservations:
     """The ranges of positions that one session's queue reserves for new subscriptions' retained messages."""
 
-    __slots__ = ("_messages", "_progress", "_queue", "_ranges", "_settlement", "closed", "initials", "serving")
+    __slots__ = ("_messages", "_progress", "_queue", "_ranges", "_settlement", "closed", "early", "initials", "serving")
 
     def __init__(
         self, messages: MessageStore, queue: UnsettledQueue, progress: DeliveryProgress, settlement: Settlement
@@ -62,6 +65,8 @@ class Reservations:
         """The subscriptions, by number, that are still receiving their retained messages."""
         self.initials: dict[int, Initial] = {}
         """Those in `serving`, and the finished ones whose retained messages may still arrive again as live matches."""
+        self.early: Retransmitted = NO_DICT
+        """What has matched while the session moves here, before it is known which subscriptions are being served."""
         self.closed: list[int] = NO_LIST
         """The last position of each reserved range that has been closed in memory but not yet on disk."""
         self._ranges: dict[int, ReservedRange] = NO_DICT
@@ -128,6 +133,15 @@ class Reservations:
         for position in positions:
             self._queue.remove(position, position)
 
+    def drop_superseded(self, number: int) -> None:
+        """Remove a subscription from the notifications behind its reservation that its retained messages supersede."""
+        reserved = self._ranges[number]
+        for entry in list(takewhile(lambda one: one.position > reserved.last, self._queue.entries.newest_first())):
+            numbers = columns.unpack(columns.UINT32, entry.numbers)
+            if number in numbers and entry.facts is None and reserved.initial.drops(entry.run[:2], entry.sequence):
+                self._settlement.narrow(entry, columns.pack(columns.UINT32, [one for one in numbers if one != number]))
+        self._settlement.changed()
+
     def _add(self, number: int, entries: Entries) -> None:
         self._settlement.changed()
         reserved = self._ranges[number]
@@ -168,6 +182,17 @@ class Reservations:
     def given(self) -> list[Given]:
         """Return the queued retained messages that may also arrive live, in the form that `resume` restores."""
         return [(number, *origin) for number, initial in self.initials.items() for origin in initial.given()]
+
+    def retransmitted(self) -> Retransmitted:
+        """Return the retransmissions to the subscriptions in `serving`, for `resume_retransmitted`."""
+        return {number: initial.retransmitted for number, initial in self.serving.items() if initial.retransmitted}
+
+    def resume_retransmitted(self, saved: Retransmitted) -> None:
+        """Restore the retransmissions after `resume`, together with those that have arrived before the session."""
+        early, self.early = self.early, NO_DICT
+        for number, initial in self.serving.items():
+            for origin, one in (*saved.get(number, {}).items(), *early.get(number, {}).items()):
+                initial.retransmitted.setdefault(origin, Retransmissions()).merge(one)
 
     def on_disk(self, closed: list[int]) -> None:
         """Record that the closing of these reserved ranges, given by their last positions, is on disk."""

@@ -121,6 +121,7 @@ def resume_retained(session: DurableSession, state: SavedState, *, queued_upto: 
     The queue up to the position `queued_upto` has the live matches that the subscriptions have got.
     """
     session.reservations.resume(state.places, state.given, session.subscriptions, queued_upto)
+    session.reservations.resume_retransmitted(state.retransmitted)
     if numbers := session.subscriptions.keys() & state.context_retained:
         session.share_context_retained().update(numbers)
     for number in session.context_retained & session.reservations.serving.keys():

@@ -526,6 +526,7 @@ class DurableSession(SessionQueue):
             blocks_all=self.settlement.blocks_all,
             retries=self.progress.retries,
             takes_originals=self.takes_originals,
+            retransmitted=reservations.retransmitted() if reservations.serving else {},
             default_expires_s=self._config.default_expires_s,
         )
 

@@ -4,7 +4,7 @@ import msgspec
 
 from cluster.connection_point.durable.delivery_progress import Retry
 from cluster.connection_point.durable.losses import Unreported
-from cluster.connection_point.durable.reservations import Given, SavedRange
+from cluster.connection_point.durable.reservations import Given, Retransmitted, SavedRange
 from cluster.connection_point.queue.recent_publishers import digest_of
 from cluster.messages.handover import Match
 from cluster.wire.mqtt_state import MqttState
@@ -53,6 +53,7 @@ class SavedState(msgspec.Struct, array_like=True):
     retries: dict[int, Retry] = {}  # the delays of refused notifications, by queue position
     default_expires_s: int = 3600  # the broker's default for `expires_s`; the releases that did not save it had an hour
     takes_originals: bool = False  # `DurableSession.takes_originals`
+    retransmitted: Retransmitted = {}  # for the subscriptions in `places`
 
     def expiry_under(self, default_s: int) -> int:
         """Return the session's `expires_s`. An SDK session that has the default follows it when it is raised."""

@@ -429,6 +429,12 @@ class MemoryQueue(SessionQueue):
         """Return the queued chunks that follow a position, in order, each with its own position."""
         return [(one.position, one.chunk) for one in (*self._queue.values(), *self._fresh) if one.position > position]
 
+    def narrow_behind(self, position: int, narrowed: Callable[[Chunk], Chunk]) -> None:
+        """Replace the chunks `behind` a position. Notifications that `narrowed` removes are not reported as drops."""
+        entries = (*self._queue.values(), *self._fresh)
+        chunks = [narrowed(one.chunk) if one.position > position else one.chunk for one in entries]
+        self._replace_all(_QueuedStretch(one.position, chunk) for one, chunk in zip(entries, chunks, strict=True))
+
     def move_ahead(self, position: int, chosen: Collection[int]) -> None:
         """Give some of the notifications `behind` a position that position. `chosen` has their indexes among those."""
         ahead: list[_QueuedStretch] = []
@@ -446,9 +452,13 @@ class MemoryQueue(SessionQueue):
                 entry = _QueuedStretch(entry.position, entry.chunk.select(np.flatnonzero(~mask)))
             if len(entry.chunk):
                 others.append(entry)
+        self._replace_all((*ahead, *others))
+
+    def _replace_all(self, entries: Iterable[_QueuedStretch]) -> None:
         # They are all queued again as new ones, so that those which can be sent now never meet an overflow policy.
-        self._fresh = deque(_QueuedStretch(entry.position, entry.chunk) for entry in (*ahead, *others))
-        self._fresh_messages, self._fresh_bytes = self.unsent()
+        self._fresh = deque(_QueuedStretch(entry.position, entry.chunk) for entry in entries if len(entry.chunk))
+        self._fresh_messages = sum(len(entry.chunk) for entry in self._fresh)
+        self._fresh_bytes = sum(entry.chunk.size for entry in self._fresh)
         self._clear_queue()
 
     def _clear_queue(self) -> None:

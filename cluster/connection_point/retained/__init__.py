@@ -6,6 +6,7 @@ index             finds the candidates for a filter by topic, topic level or att
 search            produces one page of the matching publications
 in_flight         delays a page that could overtake an older live publication with the same key
 initial           merges and deduplicates all connection points' results for one new subscription
+retransmissions   finds the results that do not arrive live among the retransmissions after a crash
 replacing         keeps one retained message per replacing key across the cluster
 exclusive_keys    tracks the keys that can be replaced without asking the peers
 peers             numbers and sends the requests to other connection points

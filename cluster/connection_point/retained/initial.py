@@ -11,7 +11,8 @@ Nor does an older one arrive live after the newer one was in the results (`in_fl
 
 A publication can be both in the results and matched live. If the live copy arrives first, that publication and the
 publisher's later ones are skipped in the results. If the result is delivered first, `admits` drops the live copy. A
-*settled* publication, one that is fully delivered, has no live copy in flight, so it is not tracked.
+*settled* publication, one that is fully delivered, has no live copy in flight, so it is not tracked. Retransmissions
+can have gaps, whose results are not skipped (`retransmissions.py`).
 
 A durable session persists the merge position and the deduplication state with its queue (`durable/`).
 """
@@ -26,6 +27,7 @@ import numpy as np
 from cluster.conditions.asking import is_unasked_change
 from cluster.config import ClientLimits
 from cluster.connection_point.queue.chunk import Chunk
+from cluster.connection_point.retained.retransmissions import Retransmissions
 from cluster.connection_point.retained.store import OVERHEAD_BYTES, EntryId, id_of
 from cluster.language import decode_normal, normal_matches
 from cluster.messages import RetainedPublication
@@ -73,6 +75,7 @@ class Initial:
         self.parts: dict[int, PartialAnswer] = {}  # by the connection point's slot
         self._is_complete = False  # whether the delivery is complete, so that the search cannot restart
         self.live_from: dict[Origin, int] = {}  # the first sequence that arrived live; set by `came_live`
+        self.retransmitted: dict[Origin, Retransmissions] = {}
         self._given: dict[Origin, set[int]] = {}  # the delivered sequences that may still arrive live
         self._floors: dict[int, int] = {}  # by slot, the version below which all replacements are complete
         self._newest: dict[str, int] = {}  # by replacing key, the highest version delivered
@@ -101,12 +104,36 @@ class Initial:
         # `take` skips the rest of a publisher that already arrives live. Waiting for it would keep the search behind a
         # fast publisher for ever.
         publisher, instance, _ = after
-        return (publisher, instance, 1 << 63) if self._arrives_live(after) else after  # above every sequence
+        skips_rest = self._is_live_at(after) and (publisher, instance) not in self.retransmitted
+        return (publisher, instance, 1 << 63) if skips_rest else after  # above every sequence
 
-    def _arrives_live(self, entry_id: EntryId) -> bool:
-        """Return whether live delivery from this publisher began at or before this sequence, and has had no gap."""
+    def _is_live_at(self, entry_id: EntryId) -> bool:
+        """Return whether live delivery from this publisher began at or before this sequence, and has not paused."""
         publisher, instance, sequence = entry_id
         return not self.live_has_gaps and self.live_from.get((publisher, instance), sequence + 1) <= sequence
+
+    def _arrives_live(self, result: RetainedPublication) -> bool:
+        if not self._is_live_at(id_of(result)):
+            return False
+        origin = result.publisher, result.instance
+        retransmitted = self.retransmitted.get(origin)
+        return retransmitted is None or not (retransmitted.is_gap(result) or self.drops(origin, result.sequence))
+
+    def supersede(self) -> bool:
+        """Drop the live matches that must not follow a buffered result which fills a gap. Return whether any are new.
+
+        The caller must remove those that are already queued, for which `drops` is now true.
+        """
+        has_more = False
+        for result in (one for part in self.parts.values() for one in part.buffer if one.key):
+            origin = result.publisher, result.instance
+            retransmitted = self.retransmitted.get(origin)
+            if retransmitted is None or not (self._is_live_at(id_of(result)) and retransmitted.is_gap(result)):
+                continue
+            if superseded := retransmitted.superseded_by(result).difference(self._given.get(origin, ())):
+                self._given.setdefault(origin, set()).update(superseded)
+                has_more = True
+        return has_more
 
     def queries(self) -> list[int]:
         """Return the ids of the pending requests for pages of retained messages."""
@@ -125,9 +152,9 @@ class Initial:
         """Return the results with a key that have been found since the last call, except those that arrive live."""
         results: list[RetainedPublication] = []
         for part in self.parts.values():
-            if part.is_new:
+            if part.is_new or self.retransmitted:  # retransmissions can turn a buffered result into a gap
                 part.is_new = False
-                results += [one for one in part.buffer if one.key and not self._arrives_live(id_of(one))]
+                results += [one for one in part.buffer if one.key and not self._arrives_live(one)]
         return results
 
     @property
@@ -187,7 +214,9 @@ class Initial:
                     continue
                 if is_contested:
                     self._newest[first.key] = first.version
-            if self._arrives_live(entry_id) and not is_unasked_change(self.normal_form, first.publisher, first.payload):
+            if self._arrives_live(first) and not is_unasked_change(self.normal_form, first.publisher, first.payload):
+                if (retransmitted := self.retransmitted.get(entry_id[:2])) is not None:
+                    retransmitted.rely_on(first)
                 skipped.append(first)
                 continue
             if wanted is not None and not wanted(first):
@@ -254,13 +283,16 @@ class Initial:
 
     # Live notifications --------------------------------------------------------------------------------------------
 
+    def drops(self, origin: Origin, sequence: int) -> bool:
+        """Return whether a retained message stands in for this live notification, as itself or as a newer value."""
+        return sequence in self._given.get(origin, ())
+
     def admits(self, origin: Origin, sequence: int) -> bool:
         """Return False for a live notification that was already delivered as a retained message.
 
         Call this in each publisher's sequence order.
         """
-        given = self._given.get(origin)
-        if given is not None and sequence in given:
+        if self.drops(origin, sequence):
             return False
         if not self._is_complete:  # not `is_exhausted`: a view change can restart the search until `prune` is called
             self.live_from.setdefault(origin, sequence)
@@ -272,6 +304,7 @@ class Initial:
         Call this only after initial delivery has finished. `last_live` returns an origin's last live sequence.
         """
         self._is_complete = True
+        self.retransmitted.clear()
         for origin in list(self._given):
             last = last_live(origin)
             left = {sequence for sequence in self._given[origin] if sequence > last}

@@ -476,7 +476,13 @@ class RuleRunner:
             self._feed_retained(subscription)
         if last:
             subscription.awaits_retained = False
-            self.apply_and_push(subscription, subscription.backlog.take())
+            initial = session.subscriptions.initials[number]
+            live = [
+                one
+                for one in subscription.backlog.take()
+                if not initial.drops((one.publisher, one.instance), one.sequence)
+            ]
+            self.apply_and_push(subscription, live)
 
     def _feed_retained(self, subscription: RuleSubscription[Session]) -> None:
         arrivals = subscription.retained.take()

@@ -71,10 +71,9 @@ class Rounds:
         return missing and f"lost: {self._name} misses {missing}"
 
     def _is_excused(self, message):
-        """Return whether a crash has undone the message, or the output has kept its retransmission from delivery."""
+        """Return whether a crash has undone the message, because a held disk or lane had kept it from being stored."""
         site = self._site
-        is_answered = message.outcome is not None
-        if is_answered and (message in site.orphans or (site.setup.has_output and site.was_interrupted(message))):
+        if message.outcome is not None and message in site.orphans:
             site.excuse(self._name, "opened before")
             return True
         return False
