@@ -50,6 +50,7 @@ class _Stream:
     """The bulk messages of this round that are not in a segment yet."""
     gathered_bytes: int = 0
     unsent: deque[Segment] = field(default_factory=deque)
+    unsent_bytes: int = 0
     in_flight: deque[Segment] = field(default_factory=deque)
     in_flight_bytes: int = 0
     acknowledged: int = 0
@@ -94,6 +95,10 @@ class PeerChannel:
         stream.gathered_bytes += len(data)
         self.needs_flush = True
 
+    def is_backlogged(self, slot: int) -> bool:
+        """Return whether a whole window of messages about moves waits for its turn to be sent to this slot."""
+        return self._stream(slot, is_bulk=True).unsent_bytes >= WINDOW_BYTES
+
     def flush(self) -> None:
         """Send the gathered messages. Call this at the end of a round."""
         self.needs_flush = False
@@ -108,6 +113,7 @@ class PeerChannel:
     def _split(self, stream: _Stream, data: bytes) -> None:
         for start in range(0, len(data), SEGMENT_BYTES):
             stream.unsent.append((data[start : start + SEGMENT_BYTES], start + SEGMENT_BYTES >= len(data)))
+        stream.unsent_bytes += len(data)
         self._fill_window(stream)
 
     def receive(self, relay: Relay) -> Iterator[tuple[int, Relayed]]:
@@ -190,6 +196,7 @@ class PeerChannel:
             if not stream.in_flight:
                 stream.retransmit_ms = self._clock.now_ms + RETRANSMIT_MS
             segment = stream.unsent.popleft()
+            stream.unsent_bytes -= len(segment[0])
             self._transmit(stream, stream.acknowledged + len(stream.in_flight), segment)
             stream.in_flight.append(segment)
             stream.in_flight_bytes += len(segment[0])

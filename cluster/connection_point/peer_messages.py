@@ -88,10 +88,12 @@ from cluster.messages.handover import (
     DurableCut,
     DurableOffer,
     ExpectClients,
+    ForgetMessages,
     MemoryCut,
     MqttOffer,
     SdkOffer,
     ShareMarks,
+    ShareMessages,
 )
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
@@ -396,6 +398,10 @@ class PeerMessages:
                 parts.holder.taken(content)
             case ShareMarks():
                 parts.memory_receiver.shared(sender, content)
+            case ShareMessages():
+                parts.session_receiver.messages.shared(sender, content)
+            case ForgetMessages():
+                parts.session_receiver.messages.forget(sender, content)
             case AboutHandover():
                 parts.handovers.received(sender, content)
             case PrepareMove() | TransferSession() | CancelMove():

@@ -135,11 +135,13 @@ from cluster.messages.handover import CancelSocket as CancelSocket
 from cluster.messages.handover import DurableCut as DurableCut
 from cluster.messages.handover import DurableOffer as DurableOffer
 from cluster.messages.handover import ExpectClients as ExpectClients
+from cluster.messages.handover import ForgetMessages as ForgetMessages
 from cluster.messages.handover import MemoryCut as MemoryCut
 from cluster.messages.handover import MqttOffer as MqttOffer
 from cluster.messages.handover import PrepareMove as PrepareMove
 from cluster.messages.handover import SdkOffer as SdkOffer
 from cluster.messages.handover import ShareMarks as ShareMarks
+from cluster.messages.handover import ShareMessages as ShareMessages
 from cluster.messages.handover import TransferSession as TransferSession
 from cluster.messages.ids import ACCESS_POINT as ACCESS_POINT
 from cluster.messages.ids import CONNECTION_POINT as CONNECTION_POINT

@@ -36,8 +36,8 @@ class DurableCut(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
     state: bytes
     """The session's saved state. Like `deliveries`, it is in the on-disk format."""
     deliveries: bytes
-    entries: bytes
-    """Unacknowledged notifications, encoded as (position, on-disk entry)."""
+    segments: list[tuple[int, bytes]]
+    """The queue, as (first position, segment in the on-disk format). ShareMessages has brought the messages."""
     marks: list[Mark]
     """The last publication that the session accepted from each recent publisher."""
     rule_states: bytes = b""
@@ -77,6 +77,19 @@ class ShareMarks(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
 
     handovers: list[int]
     marks: list[Mark]
+
+
+class ShareMessages(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=31, gc=False):
+    """Queued messages that the receiver keeps, because the following durable cuts refer to them."""
+
+    contents: dict[int, tuple[tuple[str, int, int], int, bytes]]
+    """(origin, sequence, payload) by the donor's message number."""
+
+
+class ForgetMessages(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=32, gc=False):
+    """No further cut refers to these messages, unless ShareMessages brings them again."""
+
+    numbers: list[int]
 
 
 class TransferSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=8, gc=False):
@@ -131,4 +144,13 @@ class ExpectClients(msgspec.Struct, frozen=True, array_like=True, tag_field="con
     addresses: list[str]
 
 
-AboutSession = ShareMarks | PrepareMove | TransferSession | AboutHandover | CancelMove | CancelSocket
+AboutSession = (
+    ShareMarks
+    | ShareMessages
+    | ForgetMessages
+    | PrepareMove
+    | TransferSession
+    | AboutHandover
+    | CancelMove
+    | CancelSocket
+)

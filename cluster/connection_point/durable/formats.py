@@ -1,6 +1,6 @@
 """The stored forms of the message store's blocks and of the queues' segments."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, repeat
 from operator import attrgetter
 
@@ -47,7 +47,7 @@ class StoredSegment(msgspec.Struct, frozen=True, gc=False):
 
 
 class StoredNotification(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A notification with a copy of its message, as a moving session carries it and as 0.26 stored it."""
+    """A notification with a copy of its message, as 0.26 stored it."""
 
     run: RunKey
     sequence: int
@@ -57,12 +57,6 @@ class StoredNotification(msgspec.Struct, frozen=True, array_like=True, gc=False)
     again: bool = False
     facts: Facts | None = None
     told_under: bytes = b""
-
-    @classmethod
-    def of(cls, one: OwedNotification) -> StoredNotification:
-        envelope = one.envelope
-        details = envelope.given, envelope.again, envelope.facts, envelope.told_under
-        return cls(one.run, one.sequence, envelope.numbers, one.payload, *details)
 
     @property
     def envelope(self) -> Envelope:
@@ -82,6 +76,16 @@ def encode_block(first: int, messages: Iterable[HeldMessage]) -> bytes:
 
 def encode_segment(parts: Iterable[Entries]) -> bytes:
     return _encode({"parts": [one.encoded or _encode_part(one) for one in parts]})
+
+
+def encode_queue(notifications: Sequence[OwedNotification]) -> list[tuple[int, bytes]]:
+    """Return (first position, segment) for each stretch of consecutive positions."""
+    segments, begin = [], 0
+    for first, last in consecutive([one.position for one in notifications]) if notifications else ():
+        end = begin + last + 1 - first
+        segments.append((first, encode_segment([Entries.copied(notifications[begin:end])])))
+        begin = end
+    return segments
 
 
 def _encode_part(entries: Entries) -> msgspec.Raw:

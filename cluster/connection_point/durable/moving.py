@@ -11,7 +11,6 @@ import msgspec
 
 from cluster.config.sinks import sink_of
 from cluster.connection_point.durable.entries import OwedNotification
-from cluster.connection_point.durable.formats import StoredNotification
 from cluster.connection_point.durable.reservations import RESERVED
 from cluster.connection_point.durable.restoring import resume_retained
 from cluster.connection_point.durable.session import DurableSession
@@ -56,14 +55,13 @@ def freeze(session: DurableSession) -> None:
     session.save()
 
 
-def export(session: DurableSession) -> tuple[bytes, bytes, list[tuple[int, StoredNotification]]]:
+def export(session: DurableSession) -> tuple[bytes, bytes, list[OwedNotification]]:
     """Return (encoded state, encoded delivery counts, notifications), which the new home passes to `take_over`."""
     assert not session.is_connected, f"{session.client_id} is connected"
-    entries = [(entry.position, StoredNotification.of(entry)) for entry in session.queue.entries.values()]
     return (
         msgspec.msgpack.encode(session.state(session.upto)),
         msgspec.msgpack.encode(session.progress.deliveries),
-        entries,
+        list(session.queue.entries.values()),
     )
 
 
@@ -71,7 +69,7 @@ def take_over(
     session: DurableSession,
     encoded: bytes,
     deliveries: bytes,
-    entries: Collection[tuple[int, StoredNotification]],
+    entries: Collection[OwedNotification],
     marks: Collection[tuple[str, int, int]],
     *,
     shared: Collection[int] = (),
@@ -82,6 +80,7 @@ def take_over(
     The imported notifications go before those that were queued here meanwhile. The latter are deduplicated.
 
     Args:
+        entries: The former home's notifications, whose messages were just added to this connection point's store.
         marks: (publisher, instance, last sequence) of what the former home has received.
         shared: The numbers of the shared subscriptions. Marks do not apply to them, as each gets only some matches.
     """
@@ -98,11 +97,7 @@ def take_over(
     session.publishers.inherit(state.recent_digests)
     session.usage.is_owned, session.identity = session.is_owned or state.owned, state.identity or session.identity
     session.losses.restore(state.unreported, state.reported)
-    messages = session.usage.messages.add((one.run, one.sequence, one.payload) for _, one in entries)
-    brought = [
-        OwedNotification(at, message, one.envelope) for (at, one), message in zip(entries, messages, strict=True)
-    ]
-    queued_here = session.queue.put_before(state.upto, state.next_position, state.settled, brought)
+    queued_here = session.queue.put_before(state.upto, state.next_position, state.settled, entries)
     progress = session.progress
     progress.deliveries = decode_deliveries(deliveries)
     progress.retries = state.retries or NO_DICT

@@ -18,6 +18,7 @@ from cluster.connection_point.endpoints.turns import Turns
 from cluster.connection_point.migration.handover import STEP_MS
 from cluster.connection_point.migration.memory_cargo import CleanSession, OfferedSession
 from cluster.connection_point.parts import Parts
+from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.routing.shared_groups import shared_numbers
 from cluster.connection_point.state.arrival import Arrival
 from cluster.connection_point.state.endpoint import ClientEndpoint
@@ -27,12 +28,32 @@ from cluster.wire.frames import Done, Refused, ServerFrame
 
 BUFFERED_BYTES = 256 << 20
 """The notifications that all stand-ins together may buffer. Beyond that, moves are cancelled."""
+REMEMBERED_BYTES = 64 << 20
+"""How much of the arrived queues is remembered, to find the messages that the next sessions bring too."""
+
+
+class _ArrivedPayloads:
+    """Lets the queues of clean sessions share equal payloads, as they did at the donor. Each socket brings a copy."""
+
+    def __init__(self) -> None:
+        self._payloads: dict[bytes, bytes] = {}
+        self._bytes = 0
+
+    def share(self, chunk: Chunk) -> Chunk:
+        if (payload := self._payloads.get(chunk.payload)) is not None:
+            return msgspec.structs.replace(chunk, payload=payload)
+        if self._bytes > REMEMBERED_BYTES:
+            self._payloads, self._bytes = {}, 0
+        self._payloads[chunk.payload] = chunk.payload
+        self._bytes += chunk.size
+        return chunk
 
 
 class _StandIn(ClientEndpoint):
     """The endpoint of a clean session whose socket has not arrived."""
 
-    def __init__(self, unanswered: int) -> None:
+    def __init__(self, unanswered: int, payloads: _ArrivedPayloads) -> None:
+        self.payloads = payloads  # one object for all stand-ins, so that it ends with the last of them
         self.unanswered = unanswered  # the subscriptions that the matchers have yet to confirm
         self.has_failed = False  # a subscription was refused, or the connection was closed
         self.reply = ""  # the latest to the donor
@@ -71,7 +92,8 @@ class ConnectionArrivals:
         parts, key = self._parts, (donor, handover)
         offer = msgspec.msgpack.decode(message.session, type=OfferedSession)
         arrival = Arrival(base=parts.memory_receiver.take_base(donor, handover))
-        stand_in, hello = _StandIn(len(offer.subscriptions)), offer.login.hello
+        payloads = next((other.payloads for _, other in self.stand_ins.values()), _ArrivedPayloads())
+        stand_in, hello = _StandIn(len(offer.subscriptions), payloads), offer.login.hello
         connection = parts.connections.new(self._new_number(), stand_in)
         connection.is_mqtt = connection.is_translated = connection.is_relocating = True
         connection.client_id = hello.client_id
@@ -200,7 +222,7 @@ class ConnectionArrivals:
         session.connection, session.greeting = connection.number, None
         parts.connections.remove(former)
         parts.connections.traces.attach(connection)
-        del self.stand_ins[key]
+        _, stand_in = self.stand_ins.pop(key)
         taken = partial(parts.channel.send, state.donor, AboutHandover(state.handover, session.client_id, "taken"))
         if state.will is None:
             taken()
@@ -208,7 +230,7 @@ class ConnectionArrivals:
             parts.wills.arrive(connection, session, state.will, taken)
         parts.sessions.welcome(session, False, [])
         for chunk in filter(len, state.unsent):
-            session.outbox.push(chunk)
+            session.outbox.push(stand_in.payloads.share(chunk))
         if session.guard is not None:  # the permission has changed during the move
             session.outbox.sift(session.guard.admitted)
         parts.memory_receiver.take_over(session, state.cut, shared_numbers(session))

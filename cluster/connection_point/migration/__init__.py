@@ -7,6 +7,7 @@ Start with `handover.py`, which has the protocol for every kind of state.
     client_departure   asks SDK clients to move, and reports to the coordinator when none is left
     handover           the sequence of a move at the donor
     barrier            the view changes that flush the notifications in flight
+    moving_messages    sends each queued message to a receiver once, for all durable sessions
     durable_cargo      what moves with a durable session
     divisions          what moves when some keys of a condition become a new part
     session_receiver   the receiver of both

@@ -167,7 +167,7 @@ class Division(Cargo):
         rule_states = _encode(
             {subscription.number: MovedRule(RuleStatus(edits=subscription.edits), stored.rule_state, [])}
         )
-        return DurableCut(stored.session, _encode({}), _encode([]), stored.marks, rule_states)
+        return DurableCut(stored.session, _encode({}), [], stored.marks, rule_states)
 
     def end(self, *, has_moved: bool) -> None:
         self.is_taken = has_moved and self.residence.is_cut

@@ -4,12 +4,12 @@ The stored cut is the session itself, with its queue, rule state and marks, and 
 `SavedState.frozen_to`. `session_receiver.py` has the other side.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from enum import Enum, auto
 
-import msgspec
-
 from cluster.connection_point.durable import moving
+from cluster.connection_point.durable.entries import HeldMessage
+from cluster.connection_point.durable.formats import encode_queue
 from cluster.connection_point.migration.handover import Cargo
 from cluster.connection_point.migration.release import ConnectionRelease, is_subscribing
 from cluster.connection_point.past.replays import moved_positions
@@ -19,6 +19,9 @@ from cluster.connection_point.state.records import Connection, Session
 from cluster.messages.handover import DurableCut, DurableOffer
 from cluster.wire.frames import SESSION_MOVES, Bye
 from cluster.wire.sink_queues import consumer_of
+
+NOTIFICATIONS_AT_ONCE = 250
+"""Paces long queues: this many notifications count as one more cut, although they take few bytes to send."""
 
 
 def is_client_busy(session: Session, connection: Connection | None) -> bool:
@@ -124,13 +127,20 @@ class DurableCargo(Cargo):
         has_will = state is not None and state.will is not None
         return self._brings_socket or not has_will or self._release.is_synced(self)  # the will goes to another log
 
+    @property
+    def extra_cuts(self) -> int:
+        return len(self._durable.queue) // NOTIFICATIONS_AT_ONCE
+
+    def messages(self) -> Iterable[HeldMessage]:
+        return (one.message for one in self._durable.queue.entries.values())
+
     def export(self) -> DurableCut:
         durable, (state, deliveries, entries) = self._durable, moving.export(self._durable)
         is_away = durable.detached_ms is not None and not durable.awaits_return
         return DurableCut(
             state=state,
             deliveries=deliveries,
-            entries=msgspec.msgpack.encode(entries),
+            segments=encode_queue(entries),
             marks=marks_to_send(durable),
             rule_states=moved_rules(self.session),
             replays=moved_positions(self.session),

@@ -8,7 +8,7 @@ subscriber gets every notification once and in order. The steps are the same for
     FLUSHED    The barrier has passed, so the receiver gets every notification that is not here yet. The handover
                waits until the cargo may be cut. By now, the session has its own *marks* (`queue/marks.py`).
     CUTTING    The *cut* ends the cargo's service here. It is being written to disk.
-    CUT        The cut is on disk. The handover waits until the client is released.
+    CUT        The cut is on disk. The handover waits until the channel has space, and the client is released.
     SENT       The receiver is sent the cut and the marks, with which it removes the duplicates from its buffer. Its
                reply `taken` ends the handover, and the donor deletes the cargo.
     REOFFERED  One side has restarted after the cut. The offer is repeated, and `held` leads back to CUT.
@@ -29,15 +29,17 @@ Its will does have a disk, and stays with the donor until `taken` (`mqtt/will.py
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
 from itertools import islice
 
 from cluster.connection_point.channel import PeerChannel
+from cluster.connection_point.durable.entries import HeldMessage
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.migration.barrier import Barrier
+from cluster.connection_point.migration.moving_messages import SentMessages
 from cluster.connection_point.queue.deduplication import keep_marks
 from cluster.connection_point.queue.marks import Base
 from cluster.connection_point.queue.residence import Residence
@@ -105,6 +107,15 @@ class Cargo(ABC):
     def may_send(self) -> bool:
         return True
 
+    @property
+    def extra_cuts(self) -> int:
+        """How many more cuts of PER_TICK this one counts as, because of its queue."""
+        return 0
+
+    def messages(self) -> Iterable[HeldMessage]:
+        """Return the messages that the cut refers to, which the receiver needs first."""
+        return ()
+
     @abstractmethod
     def export(self) -> Cut | None:
         """Return the cut for the receiver, or None if it travels in another way. A durable one is exported again."""
@@ -146,6 +157,7 @@ class Handovers:
         self._journal = journal
         self._barrier = barrier
         self._watermarks = watermarks
+        self.sent_messages = SentMessages(membership, channel)
         self._last_number = first_number(incarnation)
         self.pending: dict[int, Handover] = {}  # by number
         self.counts: Counter[type[Cargo]] = Counter()
@@ -284,8 +296,14 @@ class Handovers:
                 self._cut(handover)
         for handover in list(self._in[Step.CUT]) if self._cuts_left > 0 else ():
             cargo = handover.cargo
-            if self._cuts_left > 0 and handover.number in self.pending and cargo.release_client() and cargo.may_send():
+            if self._has_turn(handover) and cargo.release_client() and cargo.may_send():
                 self._send(handover)
+
+    def _has_turn(self, handover: Handover) -> bool:
+        """Return whether a stored cut may be sent now. The channel would buffer any number of bytes."""
+        assert handover.receiver is not None, "a stored cut for nobody"
+        is_due = self._cuts_left > 0 and handover.number in self.pending
+        return is_due and not self._channel.is_backlogged(handover.receiver)
 
     def _keep_marks(self, cargoes: Sequence[Cargo]) -> bool:
         return keep_marks([one.session.queue for one in cargoes if one.is_whole_session], self._watermarks)
@@ -332,12 +350,14 @@ class Handovers:
 
     def _send(self, handover: Handover) -> None:
         self._enter(handover, Step.SENT)
-        self._cuts_left -= 1 + len(handover.cargo.session.queue.marks or ()) // MARKS_AT_ONCE
-        handover.since_ms, cut = self._clock.now_ms, handover.cargo.export()
+        cargo = handover.cargo
+        self._cuts_left -= 1 + cargo.extra_cuts + len(cargo.session.queue.marks or ()) // MARKS_AT_ONCE
+        handover.since_ms, cut = self._clock.now_ms, cargo.export()
         if handover.receiver is None:
             self._end(handover, has_moved=True)
         elif cut is not None:
-            self._channel.send(handover.receiver, TransferSession(handover.number, handover.cargo.client_id, cut))
+            self.sent_messages.share(handover.receiver, cargo.messages())
+            self._channel.send(handover.receiver, TransferSession(handover.number, cargo.client_id, cut))
 
     # Failures ---------------------------------------------------------------------------------------------------------
 
@@ -365,6 +385,8 @@ class Handovers:
     def tick(self) -> None:
         """End the handovers whose receiver has left the cluster, or that have taken too long."""
         self._offers_left = self._cuts_left = PER_TICK
+        if self.sent_messages.by_receiver:
+            self.sent_messages.tick(self._clock.now_ms, has_handovers=bool(self.pending))
         for handover in list(self.pending.values()) if self._membership.can_route else ():
             if handover.receiver is None or handover.step is Step.CUTTING or handover.number not in self.pending:
                 continue

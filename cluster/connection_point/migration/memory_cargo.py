@@ -25,6 +25,9 @@ from cluster.messages.handover import Mark, MemoryCut, MqttOffer, SdkOffer
 from cluster.wire.frames import DRAINED, Subscribe
 from cluster.wire.mqtt_state import DetachedPublication
 
+BYTES_AT_ONCE = 128 << 10
+"""Paces long queues, which travel with the socket: this many bytes count as one more cut."""
+
 
 class OfferedSession(msgspec.Struct, array_like=True):
     """What the receiver needs to open a clean MQTT session."""
@@ -107,6 +110,10 @@ class MqttCargo(_CleanCargo):
 
     def may_cut(self) -> bool:
         return self._release.make_quiet(self._connection) and is_live(self.session)
+
+    @property
+    def extra_cuts(self) -> int:
+        return self.session.outbox.queued_bytes // BYTES_AT_ONCE
 
     def export(self) -> None:
         session, residence = self.session, self.residence

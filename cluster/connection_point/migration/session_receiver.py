@@ -21,15 +21,13 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
 
-import msgspec
-
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.durable import moving
-from cluster.connection_point.durable.formats import StoredNotification
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.handover import STEP_MS
+from cluster.connection_point.migration.moving_messages import ReceivedMessages
 from cluster.connection_point.mqtt.wills import Wills
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.queue.interface import HeldSubscription
@@ -61,8 +59,6 @@ from cluster.messages.handover import DurableCut, DurableOffer, Ending, Word
 from cluster.wire.mqtt_state import GuestLogin
 
 NOTIFY_AGAIN_MS = 1_000
-
-_entries_decoder = msgspec.msgpack.Decoder(list[tuple[int, StoredNotification]])
 
 
 class CopyState(Enum):
@@ -124,6 +120,7 @@ class SessionReceiver:
         self._receive_permissions = receive_permissions
         self._client_departure = client_departure
         self._retained = retained
+        self.messages = ReceivedMessages(membership, channel, resident_sessions.messages)
         self._copies: dict[str, Copy] = {}  # by client id
         self._opening: dict[str, Copy] = {}  # those that are OPENING
         self._owed_replies: dict[str, tuple[int, int]] = {}
@@ -240,7 +237,7 @@ class SessionReceiver:
             return
         copy.state, session, durable = CopyState.STORING, copy.session, copy.session.as_durable
         self._opening.pop(client_id, None)
-        entries, shared = _entries_decoder.decode(cut.entries), shared_numbers(session)
+        entries, shared = self.messages.notifications_of(donor, cut.segments), shared_numbers(session)
         moving.take_over(
             durable, cut.state, cut.deliveries, entries, cut.marks, shared=shared, awaits_socket=cut.brings_socket
         )
@@ -312,6 +309,8 @@ class SessionReceiver:
         """Discard or refuse the copies that cannot be completed, and repeat the reports to the coordinator."""
         if not self._membership.can_route:
             return
+        if self.messages.by_donor:
+            self.messages.tick()
         for copy in list(self._copies.values()):
             if not self._membership.has_slot(copy.donor):
                 self._discard(copy)

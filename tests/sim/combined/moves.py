@@ -144,6 +144,8 @@ class Moves:
                 "forwarded devices": any(one.client.connection.is_mqtt for one in machine._forwarded.homes.values()),
                 "held wills": self.holds_wills(parts),
                 "departures": parts.client_moves.is_busy or parts.handovers.pending or parts.view_barrier.waiting,
+                "sent messages": parts.handovers.sent_messages.by_receiver,
+                "received messages": parts.session_receiver.messages.by_donor,
                 "arrivals": machine._mqtt.arrivals or machine._arrivals.stand_ins,
                 "suspended devices": any(one._protocol._suspension for one in machine._mqtt.clients.values()),
                 "closed sockets": (parts.connections.sockets | machine._mqtt.clients).keys() - self.network.sockets,

@@ -68,7 +68,7 @@ def _is_moving(table):
 
 def _reversed_queue(old, session):
     *rest, entries = old(session)
-    return *rest, [(position, one) for (position, _), (_, one) in zip(entries, reversed(entries), strict=True)]
+    return *rest, [replace(other, position=one.position) for one, other in zip(entries, reversed(entries), strict=True)]
 
 
 def _kind_of(session):

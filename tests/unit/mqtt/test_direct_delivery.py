@@ -7,7 +7,7 @@ import pytest
 from cluster.config import Config, Flow
 from cluster.connection_point.client_requests import ClientRequests
 from cluster.connection_point.durable.batches import NotifyBatch
-from cluster.connection_point.durable.formats import StoredNotification
+from cluster.connection_point.durable.entries import content_of
 from cluster.connection_point.durable.message_store import MessageStore
 from cluster.connection_point.durable.restoring import restore_sessions
 from cluster.connection_point.durable.usage import SharedUsage
@@ -113,7 +113,7 @@ def stored_queues(fleet):
     recovered, usage = fleet.assembly.session_disks[fleet.peer].read(), SharedUsage(MessageStore(journal))
     for session in restore_sessions(recovered, journal, usage, config.durable, config.flow, 1 << 20):
         session.mqtt.list_range()
-        queued = [(one.position, StoredNotification.of(one)) for one in session.queue.entries.values()]
+        queued = [(one.position, content_of(one.message), one.envelope) for one in session.queue.entries.values()]
         found.append((session.upto, session.queue.next, queued, session.mqtt))
     return found
 

@@ -1,7 +1,10 @@
 """The per-publisher watermarks that a migrated durable session keeps, and when they are dropped."""
 
+from msgspec.structs import replace
+
 from cluster.config import Config, Durable
 from cluster.connection_point.durable import moving
+from cluster.connection_point.durable.entries import content_of
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import SavedSession, SaveMarks
 from cluster.connection_point.queue import deduplication
@@ -35,7 +38,10 @@ class Moved:
             {0: HeldSubscription("a > 1", parse_policy("block"), b"normal")},
         )
         self.sync()
-        moving.take_over(session, *moving.export(former.session), [("p", 3, 5)])
+        state, deliveries, entries = moving.export(former.session)
+        messages = self.homes.messages.add(content_of(one.message) for one in entries)
+        brought = [replace(one, message=message) for one, message in zip(entries, messages, strict=True)]
+        moving.take_over(session, state, deliveries, brought, [("p", 3, 5)])
         self.homes.take_over(session)
         self.sync()
 
