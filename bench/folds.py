@@ -38,8 +38,10 @@ from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.common.process import cpu_s_per_call
 from cluster.config import FoldingSettings
-from cluster.connection_point.durable.formats import StoredNotification
-from cluster.connection_point.journal import Append, SaveRule
+from cluster.connection_point.durable.entries import Entries, ordinary_envelope
+from cluster.connection_point.durable.formats import encode_segment
+from cluster.connection_point.durable.message_store import MessageStore
+from cluster.connection_point.journal import Append, Journal, SaveBlock, SaveRule, Write
 from cluster.rules.parser import parse_rule
 from cluster.rules.records import RuleRecorder
 from cluster.rules.rows import RuleBudget, RuleInput, RuleLimits
@@ -155,7 +157,7 @@ def growth(keys: int, seed: int, repeats: int, names: list[str], *, trace: bool)
     return results
 
 
-def fold_commits(rule: str, stream: Matches, count: int) -> Iterator[SaveRule]:
+def fold_commits(rule: str, stream: Matches, count: int) -> Iterator[list[Write]]:
     """Feed the readings to a rule evaluator (fold), and yield its state changes after every `count` readings."""
     running_rule = RunningRule(parse_rule(rule), 0, RuleLimits(keys=10**6, parts=10**6))
     recorder = RuleRecorder(running_rule)
@@ -163,30 +165,39 @@ def fold_commits(rule: str, stream: Matches, count: int) -> Iterator[SaveRule]:
         running_rule.advance(stream[first][0].time_us - 2_000_000)
         for arrival, attributes in stream[first : first + count]:
             running_rule.take(arrival, attributes, arrival.time_us)
-        yield SaveRule(1, 0, *recorder.take())
+        yield [SaveRule(1, 0, *recorder.take())]
 
 
-def queue_commits(stream: Matches, count: int) -> Iterator[Append]:
-    """Yield a durable session's queue write for every `count` readings."""
+def queue_commits(stream: Matches, count: int) -> Iterator[list[Write]]:
+    """Yield the writes of a durable session's queue for every `count` readings."""
+    store, envelope = MessageStore(Journal()), ordinary_envelope(bytes(4))
     for first in range(0, len(stream), count):
-        entries = [
-            StoredNotification((one.publisher, one.instance, one.time_us), one.sequence, bytes(4), one.payload)
+        messages = store.add(
+            ((one.publisher, one.instance, one.time_us), one.sequence, one.payload)
             for one, _ in stream[first : first + count]
-        ]
-        yield Append(1, first, first + len(entries) - 1, msgspec.msgpack.encode(entries))
+        )
+        store.hold(entries := Entries.of(messages, [envelope] * len(messages)))
+        yield [Append(1, first, first + len(messages) - 1, encode_segment([entries])), *store.gather()]
 
 
-def on_disk(name: str, commits: Iterator[SaveRule | Append], matches: int, directory: str | None) -> dict[str, float]:
+def size_of(write: Write) -> int:
+    if isinstance(write, SaveRule):
+        return sum(len(record) for _, _, record in write.records)
+    assert isinstance(write, Append | SaveBlock), f"the benchmark does not write {write}"
+    return len(write.entries if isinstance(write, Append) else write.messages)
+
+
+def on_disk(name: str, commits: Iterator[list[Write]], matches: int, directory: str | None) -> dict[str, float]:
     """Write state changes to a temporary session store. Return measurements whose keys start with `name`."""
     size, waits = 0, []
     with tempfile.TemporaryDirectory(dir=directory) as folder:
         store = SessionStore(Path(folder, "sessions.db"), DeadLetters(Path(folder, "letters"), 0))
         with closing(store):
             begin = time.process_time()
-            for write in commits:
-                size += len(write.entries) if isinstance(write, Append) else sum(len(one[2]) for one in write.records)
+            for writes in commits:
+                size += sum(map(size_of, writes))
                 asked = time.perf_counter()
-                store.write([write])
+                store.write(writes)
                 waits.append(time.perf_counter() - asked)
             spent = time.process_time() - begin
     return {
