@@ -22,6 +22,7 @@ postgres_sessions     the sessions in PostgreSQL
 session_tables        the tables and rows that both stores have
 session_log           decides what a commit writes to the log, and when the tables get a checkpoint
 net_effect            what the log's records change in the tables
+segment_conversion    turns the queued copies of earlier releases into shared messages
 session_writer        commits write batches to either store, on a thread
 session_import        copies the sessions from SQLite to PostgreSQL
 store_import          imports a whole data directory, and keeps a cluster from starting without that data

@@ -196,12 +196,12 @@ def seal(database: sqlite3.Connection, layout: Layout, record: CommitRecord) -> 
                 database.execute(f"ALTER TABLE {table.name} ADD COLUMN {table.checksum} INTEGER")
             keys, width = ", ".join(table.key), len(table.key)
             query = f"SELECT {', '.join(table.columns)} FROM {table.name} {{}} ORDER BY {keys} LIMIT {SEALED_ROWS}"
-            rows, later = database.execute(query.format("")).fetchall(), f"WHERE ({keys}) > ({', '.join('?' * width)})"
-            while rows:
-                database.executemany(store, [(*row[:width], checksum(row)) for row in rows])
-                if len(rows) == SEALED_ROWS:
+            rows, later = database.execute(query.format("")), f"WHERE ({keys}) > ({', '.join('?' * width)})"
+            while sums := [(*row[:width], checksum(row)) for row in rows]:  # the rows themselves may be gigabytes
+                database.executemany(store, sums)
+                if len(sums) == SEALED_ROWS:
                     database.executescript("PRAGMA wal_checkpoint(RESTART); BEGIN")  # a script commits first
-                rows = database.execute(query.format(later), rows[-1][:width]).fetchall()
+                rows = database.execute(query.format(later), sums[-1][:width])
             [(total,)] = database.execute(f"SELECT sum({table.summand()}) FROM {table.crc_table}")
             totals[table.checksum] = total or 0
         for statement in layout.renaming:  # last, so that an interrupted sealing is repeated

@@ -18,9 +18,12 @@ from contextlib import closing
 from itertools import accumulate
 from typing import Any
 
+import msgspec
+
 from actors.broker.storage.checksums import Row, Table
 from actors.broker.storage.database import WITH_LOG, Fenced, StoreError
 from actors.broker.storage.postgres import Ownership, Postgres, Statement
+from actors.broker.storage.segment_conversion import conversion_steps
 from actors.broker.storage.session_log import Commit, SessionLog, replay
 from actors.broker.storage.session_tables import (
     DELIVERIES,
@@ -179,7 +182,12 @@ class PostgresSessions:
         # One transaction, because a repeated `read` must not use the batch number for other statements.
         self._commit(commit, is_opening=True)
         try:
+            # If a repeated `read` finds its batch number used, the log is empty by then, and nothing is skipped.
+            for writes in conversion_steps(self._select):
+                self._commit(Commit(writes))
             recovered = recover(self._rows)
+        except msgspec.DecodeError as error:
+            raise _damaged(self._postgres, self._slot, error) from error
         except KeyError as error:
             reason = f"slot {self._slot} has rows of a missing session {error}"
             raise StoreError(f"{self._postgres.name}: {reason}") from None
@@ -257,9 +265,12 @@ class PostgresSessions:
         select = f"SELECT coalesce(max({column}), 0) FROM {table.name} WHERE slot = %s"
         return int(self._postgres.run((select, (self._slot,)))[0][0])
 
+    def _select(self, table: Table, columns: str, condition: str) -> list[Row]:
+        select = f"SELECT {columns} FROM {table.name} WHERE slot = %s AND {condition}"
+        return self._postgres.run((select, (self._slot,)))
+
     def _rows(self, table: Table) -> list[Row]:
-        select = f"SELECT {', '.join(table.columns)} FROM {table.name} WHERE slot = %s"
-        rows = self._postgres.run((select, (self._slot,)))
+        rows = self._select(table, ", ".join(table.columns), "true")
         texts = [is_text(table, column) for column in table.columns]
         if not any(texts):
             return rows
@@ -291,7 +302,11 @@ def replay_slot(postgres: Postgres, slot: int, records: Sequence[Row]) -> Commit
             raise ValueError("a record of the log is missing")
         return replay(record for _, record in records)
     except ValueError as error:
-        raise StoreError(f"{postgres.name}: slot {slot} is damaged ({error}); restore a backup") from error
+        raise _damaged(postgres, slot, error) from error
+
+
+def _damaged(postgres: Postgres, slot: int, error: Exception) -> StoreError:
+    return StoreError(f"{postgres.name}: slot {slot} is damaged ({error}); restore a backup")
 
 
 def delete_sessions(config: Config) -> None:

@@ -112,6 +112,10 @@ class _Route(NamedTuple):
     to_table: bool
 
 
+def encode_record(writes: Sequence[Write]) -> bytes:
+    return _encode((bytes(map(TAGS.__getitem__, map(type, writes))), writes))
+
+
 def replay(records: Iterable[bytes]) -> Commit:
     """Return the commit that moves a log's records, given in order, to the tables. Raises ValueError."""
     effect = NetEffect()
@@ -164,8 +168,7 @@ class SessionLog:
         if not logged:
             self._commit(Commit(direct), commit)
             return
-        recorded = [*self._carried, *logged]
-        record = _encode((bytes(map(TAGS.__getitem__, map(type, recorded))), recorded))
+        record = encode_record([*self._carried, *logged])
         rows, size = self._effect.rows, len(record) + WRITE_BYTES * len(logged)
         if size >= LOG_BYTES_MIN:
             self._empty_with(writes, commit)

@@ -8,11 +8,13 @@ from typing import Any, Final
 import msgspec
 
 from actors.broker.storage.checksums import Findings
+from actors.broker.storage.segment_conversion import has_copies
 from actors.broker.storage.session_tables import (
     BIRTHS,
     FOLD_RECORDS,
     LOG,
     MARKS,
+    MESSAGES,
     REPLACING,
     SEGMENTS,
     SESSIONS,
@@ -20,12 +22,14 @@ from actors.broker.storage.session_tables import (
     VALID,
 )
 from cluster.conditions.parts import NUMBERS_APART, part_of
+from cluster.connection_point.durable.formats import decode_block, references_in
 from cluster.connection_point.durable.losses import DAMAGED
 from cluster.connection_point.durable.state import decode_state
 from cluster.messages.ids import SESSION_MASK
 from cluster.rules.records import HEAD
 from cluster.rules.saved_state import SavedRuleState
 from cluster.wire.results import PUBLISHER_PREFIX
+from cluster.wire.sequences import Ranges
 
 NAMED = 10
 """How many sessions a report names."""
@@ -65,6 +69,8 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
     affected = {key[0] for table in needed for key in found.altered[table]}  # each key begins with its session
     names = []
     affects_all |= any(type(one) is not int for one in affected)  # the sums do not cover a key's type
+    if found.affects(MESSAGES) and not affects_all:
+        affected |= _sessions_with_missing_messages(database)
     for session, encoded in database.execute("SELECT session, state FROM sessions").fetchall():
         if not affects_all and session not in affected:
             continue
@@ -82,7 +88,33 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
     if names:
         more = f" and {len(names) - NAMED:,} more" if len(names) > NAMED else ""
         lost.append(f"notifications or subscriptions of the sessions {', '.join(names[:NAMED])}{more}")
+    elif found.affects(MESSAGES):
+        lost.append("messages that no session needs")
     return ", ".join(lost) or "records that prevent duplicates"
+
+
+def _sessions_with_missing_messages(database: sqlite3.Connection) -> set[int]:
+    """Return the sessions with an unsettled position whose message is in no block.
+
+    That includes paused queues, in which a start would take a missing message for one that was removed.
+    """
+    blocks = database.execute("SELECT first, block FROM messages")
+    stored = {first + offset for first, block in blocks for offset in decode_block(block)}
+    affected = set()
+    for session, encoded in database.execute("SELECT session, state FROM sessions"):
+        state = decode_state(encoded)
+        settled = Ranges(state.settled)
+        segments = database.execute("SELECT first, entries FROM segments WHERE session = ?", (session,)).fetchall()
+        missing = (
+            position
+            for first, entries in segments
+            if not has_copies(entries)
+            for position, (number, _) in enumerate(references_in(entries), first)
+            if number not in stored
+        )
+        if any(position > state.upto and position not in settled for position in missing):
+            affected.add(session)
+    return affected
 
 
 def skip_result_numbers(database: sqlite3.Connection, session: int, client_id: str, now_us: int) -> None:

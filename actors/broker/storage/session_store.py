@@ -15,6 +15,8 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+import msgspec
+
 from actors.broker.storage.checked_database import CheckedDatabase
 from actors.broker.storage.checksums import (
     ROWS_PER_STATEMENT,
@@ -32,6 +34,7 @@ from actors.broker.storage.checksums import (
 from actors.broker.storage.commit_records import delete_records, read_record, recorded_files
 from actors.broker.storage.database import StoreError, connect, store_errors, transaction
 from actors.broker.storage.dead_letter_files import DeadLetters, dead_letters_path, read_letters
+from actors.broker.storage.segment_conversion import conversion_steps, decode_either
 from actors.broker.storage.session_log import Commit, SessionLog, replay
 from actors.broker.storage.session_repair import repair_sessions
 from actors.broker.storage.session_tables import (
@@ -48,7 +51,7 @@ from actors.broker.storage.session_tables import (
     TableChanges,
     recover,
 )
-from cluster.connection_point.durable.formats import decode_block, decode_segment
+from cluster.connection_point.durable.formats import decode_block
 from cluster.connection_point.durable.state import decode_deliveries, decode_state
 from cluster.connection_point.journal import Recovered, RemovePublisher, Write
 from cluster.helpers.files import exists
@@ -113,7 +116,7 @@ LAYOUT = Layout(
     decoders={
         SESSIONS: lambda row: decode_state(row[-1]),
         DELIVERIES: lambda row: decode_deliveries(row[-1]),
-        SEGMENTS: lambda row: decode_segment(row[-1]),
+        SEGMENTS: lambda row: decode_either(row[-1]),
         MESSAGES: lambda row: decode_block(row[-1]),
     },
     log=LOG,
@@ -190,7 +193,7 @@ class SessionStore:
     """An open session database and its dead-letter file. Any thread may use it, but only one at a time."""
 
     def __init__(self, path: Path, dead_letters: DeadLetters) -> None:
-        """Open or create the database. Raises StoreError."""
+        """Open or create the database, and convert an earlier release's queues. Raises StoreError."""
         self._path = path
         self._dead_letters = dead_letters
         self._added: list[bytes] = []  # dead letters already written for a transaction that then failed
@@ -199,15 +202,19 @@ class SessionStore:
             with self._file.transaction() as database:
                 _replay_log(database, put)
                 self._used = _used_in(database)
-                backlogs = database.execute("SELECT session, max(last) FROM segments GROUP BY session")
-                self._log = SessionLog(backlogs, (first for (first,) in database.execute("SELECT first FROM messages")))
                 self._delete_old_publishers(self._used[TOOK])
                 # Orphaned by a crash while a subscription was closing, or by an older release without this table.
                 database.execute(
                     "DELETE FROM fold_records WHERE NOT EXISTS (SELECT 1 FROM subscriptions AS held "
                     "WHERE held.session = fold_records.session AND held.number = fold_records.number)"
                 )
-        except sqlite3.Error as error:
+            for writes in conversion_steps(self._select):
+                with self._file.transaction() as database:
+                    _apply(database, TableChanges(writes, self._used), put)
+            with self._file.lock:
+                backlogs = self._database.execute("SELECT session, max(last) FROM segments GROUP BY session")
+                self._log = SessionLog(backlogs, (first for (first,) in self._select(MESSAGES, "first", "true")))
+        except (sqlite3.Error, msgspec.DecodeError) as error:
             self._file.close()
             raise StoreError(f"{path}: {error}") from error
 
@@ -215,12 +222,16 @@ class SessionStore:
     def _database(self) -> sqlite3.Connection:
         return self._file.connection
 
+    def _select(self, table: Table, columns: str, condition: str) -> list[Row]:
+        with self._file.lock:
+            return self._database.execute(f"SELECT {columns} FROM {table.name} WHERE {condition}").fetchall()
+
     def read(self) -> Recovered:
         """Load the whole database. Raises StoreError."""
         self._log.empty(self._commit)
         try:
             with self._file.lock:
-                return recover(lambda one: self._database.execute(f"SELECT {', '.join(one.columns)} FROM {one.name}"))
+                return recover(lambda one: self._select(one, ", ".join(one.columns), "true"))
         except (sqlite3.Error, KeyError, TypeError) as error:
             raise StoreError(f"{self._path}: {error!r}") from error
 

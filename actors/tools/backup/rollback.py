@@ -14,18 +14,18 @@ import msgspec
 from actors.broker.startup.run_record import DEAD_S, has_coordinator, launch_lock, read_record
 from actors.broker.storage.commit_records import delete_records
 from actors.broker.storage.database import DamagedFile, DurableConnection, StoreError, store_errors, stored_format
-from actors.broker.storage.session_repair import fields_of, with_later_numbers
+from actors.broker.storage.session_repair import fields_of
 from actors.broker.storage.session_store import empty_log, session_files
+from actors.broker.storage.session_tables import LOG
 from actors.broker.storage.shared_store import SharedStore
 from actors.broker.storage.start_check import check_copies, database_records
 from actors.broker.storage.store import store_path
 from actors.broker.storage.store_import import while_stopped
 from actors.broker.storage.upgrade import COPY, OUTBOXES, RECORD, RETURNING, CopyRecord, delete_copy, state_files
 from actors.broker.uplink import outbox_file
-from actors.tools.backup.sessions import SessionRenamer, rename_sessions
+from actors.tools.backup.sessions import rename_sessions
 from cluster.coordinator.stored_state import StoredState
 from cluster.helpers.files import exists, sync_folder
-from cluster.rules.records import HEAD
 
 _LINEAGE = StoredState.__struct_fields__.index("lineage")  # a position in the coordinator's encoded state
 
@@ -83,8 +83,9 @@ async def roll_back_store(store: SharedStore, confirm: Callable[[CopyRecord], No
     from actors.broker.storage.postgres import Statement, put_document  # needs psycopg
     from actors.broker.storage.postgres_coordinator import STATE_DOCUMENT
     from actors.broker.storage.postgres_upgrade import COPIED_ROWS, DELETE_COPY, PREFIX, state_tables
+    from actors.tools.backup.copied_sessions import renaming_steps
 
-    postgres, renamer = store.postgres, SessionRenamer()
+    postgres = store.postgres
     async with launch_lock(store):
         record = _decoded(store.documents.get(COPY), postgres.name)
         _check_raised(record, postgres.stored_format(), postgres.name)
@@ -97,17 +98,7 @@ async def roll_back_store(store: SharedStore, confirm: Callable[[CopyRecord], No
         for (state,) in postgres.run((f"SELECT content FROM {PREFIX}documents WHERE name = %s", (STATE_DOCUMENT,))):
             steps.append(put_document(STATE_DOCUMENT, _with_new_lineage(state)))
         if "sessions" in record.names:
-            sessions = postgres.run((f"SELECT slot, session, state FROM {PREFIX}sessions", ()))
-            renamed = {(slot, session): one for slot, session, state in sessions if (one := renamer.renamed(state))}
-            update = "UPDATE sessions SET state = %s WHERE slot = %s AND session = %s"
-            steps += [(update, (state, *key)) for key, (_, state) in renamed.items()]
-            # Advance the conditions' result numbers, which are in each rule's head record (see sessions.py).
-            heads = f"SELECT slot, session, number, record FROM {PREFIX}fold_records WHERE key = %s"
-            update = "UPDATE fold_records SET record = %s WHERE (slot, session, number, key) = (%s, %s, %s, %s)"
-            for slot, session, number, head in postgres.run((heads, (HEAD,))):
-                client_id, _ = renamed.get((slot, session), ("", b""))
-                if (later := with_later_numbers(head, client_id, renamer.now_us)) != head:
-                    steps.append((update, (later, slot, session, number, HEAD)))
+            steps += renaming_steps(postgres, has_log=LOG.name in record.names)
         postgres.run_long(*steps, *DELETE_COPY)
     return record
 

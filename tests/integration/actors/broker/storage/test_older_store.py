@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from click.testing import CliRunner
+from msgspec.msgpack import decode, encode
 
 from actors.broker.storage.database import Fenced, StoreError
 from actors.broker.storage.lease import Candidate, LeaseTable
@@ -14,9 +15,15 @@ from actors.broker.storage.postgres_coordinator import STATE_DOCUMENT, PostgresC
 from actors.cli import main
 from actors.tools.commands import user_change
 from cluster.config import Config, StoreSettings
+from cluster.connection_point.durable.state import decode_state
+from cluster.connection_point.journal import SaveRule
 from cluster.coordinator.stored_state import StoredState, encode_state
 from cluster.messages import Definition
+from cluster.rules.records import HEAD
+from cluster.wire.results import PUBLISHER_PREFIX
+from tests.support.session_stores import kill, opened, saved
 from tests.support.storage import connect
+from tests.support.stored_queues import copies, queues, session
 
 
 @pytest.fixture
@@ -83,6 +90,29 @@ def test_old_writers_are_fenced_and_a_rollback_keeps_the_users(older, store_url,
     run("store", "rollback", "--discard", "--config")
     assert "has no copy" in run("store", "rollback", "--yes", "--config")
     assert older.run(("SELECT to_regclass('before_upgrade_format')", ())) == [(None,)]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_rollback_returns_the_old_queues_with_new_identities(older, store_url, tmp_path, is_killed):
+    path, config = tmp_path / "cluster.yaml", Config(name="a-city", store=StoreSettings(store_url))
+    path.write_text(json.dumps({"name": "a-city", "data_directory": str(tmp_path), "store": {"url": store_url}}))
+    client_id, head = f"{PUBLISHER_PREFIX}warm", SaveRule(1, 0, [], [(HEAD, 0, encode([6, "rule", 3]))])
+    with opened(config) as sessions:
+        sessions.write([*session(1, client_id, name=77), copies(1, 1, b"queued"), head])
+        if is_killed:  # then all that is only in the session log
+            kill(sessions)
+    older.run(("DROP TABLE messages", ()))
+    with closing(PostgresCoordinatorStore(config, 1)) as store:
+        store.open()
+    assert queues(saved(config)) == {client_id: [b"queued"]}
+    assert "start it with" in CliRunner().invoke(main, ["store", "rollback", "--yes", "--config", str(path)]).output
+    assert (older.stored_format(), older.run(("SELECT first FROM messages", ()))) == (FORMAT - 1, [])
+    assert older.run(("SELECT entries FROM segments", ())) == [(copies(1, 1, b"queued").entries,)] * (not is_killed)
+    found = saved(config)
+    assert queues(found) == {client_id: [b"queued"]}
+    assert decode_state(found.sessions[0].state).name != 77
+    assert decode(found.sessions[0].rule_states[0][0][2])[2] > 10**15, "the results are numbered from the time"
 
 
 def test_a_full_store_keeps_its_format_and_is_not_retried(older, store_url):

@@ -23,9 +23,11 @@ from actors.tools.backup.restoring import restore_backup
 from cluster.connection_point.durable.formats import StoredEntries, StoredSegment
 from cluster.connection_point.durable.state import SavedState, decode_state
 from cluster.connection_point.journal import (
+    ASIDE,
     Append,
     DeadLetter,
     EndSession,
+    SaveBlock,
     SaveRetained,
     SaveRule,
     SaveSession,
@@ -35,6 +37,7 @@ from cluster.uplink.store import DiskError, Waiting
 from tests.support.brokers.edge import edge_config
 from tests.support.disks import filled, tmpfs
 from tests.support.session_stores import kill
+from tests.support.stored_queues import copies, queues, session, write_file_of_0_26
 
 FILE = "sessions-0.db"
 
@@ -53,11 +56,11 @@ def queued(session, n):
 
 
 def write_rows(files):
-    for session, name in enumerate(("ana", "bob")):
-        state = SaveSession(session, encode(SavedState(name, 1, 60, 0, 1000, 0, [], 0, {})))
-        retained = SaveRetained("p", 1, session, 1, None, True, b"on", f"lamp\0{name}", 1)
-        files.write([state, SaveSubscription(session, 0, "true", "block", b""), retained])
-        files.write([queued(session, n) for n in range(1, 100)])
+    for number, name in enumerate(("ana", "bob")):
+        state = SaveSession(number, encode(SavedState(name, 1, 60, 0, 1000, 0, [], 0, {})))
+        retained = SaveRetained("p", 1, number, 1, None, True, b"on", f"lamp\0{name}", 1)
+        files.write([state, SaveSubscription(number, 0, "true", "block", b""), retained])
+        files.write([queued(number, n) for n in range(1, 100)])
 
 
 def fill(files):
@@ -136,6 +139,70 @@ def test_one_bad_row_costs_only_that_row_and_its_session_is_named(tmp_path, whol
     assert (tmp_path / f"{FILE}.damaged-1").read_bytes() == damaged
     (tmp_path / f"{FILE}.damaged-1").unlink()
     assert (read(tmp_path), reports(tmp_path)) == (found, "")
+
+
+def referring(number, first, low, high):
+    """Return a segment that refers to the messages from `low` to `high`."""
+    return Append(number, first, first + high - low, encode(StoredSegment([StoredEntries([(low, high)], [bytes(4)])])))
+
+
+@pytest.fixture
+def shared(tmp_path):
+    """A file whose blocks have the messages 1 and 2, 3 and 4, and 5. Only ana and bob still need the second block."""
+    blocks = {1: (1, 2), 3: (3, 4), 5: (5,)}
+    with opened(tmp_path) as files:
+        for first, numbers in blocks.items():
+            files.write([SaveBlock(first, encode({n - first: (("p", 1, 1), n, b"m%d" % n) for n in numbers}))])
+        files.write([*session(1, "ana"), referring(1, 1, 2, 3)])
+        files.write([*session(2, "bob", aside=[0]), referring(2, ASIDE, 4, 4), referring(2, 1, 1, 1)])
+        files.write([*session(3, "eva", upto=1, settled=[(3, 3)]), referring(3, 1, 3, 3), referring(3, 3, 4, 4)])
+        files.write([referring(3, 2, 1, 1), *session(4, "leo"), referring(4, 1, 1, 2)])
+
+
+@pytest.mark.usefixtures("shared")
+@pytest.mark.parametrize(
+    "change",
+    [
+        "UPDATE messages SET block = CAST(replace(block, 'm3', 'm9') AS BLOB)",
+        session_store.LAYOUT.script + "UPDATE messages SET block = x'11'",
+        "UPDATE messages SET first = 9",
+        "DELETE FROM messages",
+    ],
+    ids=["altered", "undecodable without checksums", "altered key", "vanished"],
+)
+def test_a_bad_block_leaves_a_gap_in_exactly_the_sessions_that_need_it(tmp_path, change):
+    execute(tmp_path / FILE, f"{change} WHERE first = 3")
+    found = read(tmp_path)
+    assert queues(found) == {"ana": [b"m2"], "bob": [b"m1"], "eva": [b"m1"], "leo": [b"m1", b"m2"]}
+    assert list(map(has_gap, found.sessions)) == [True, True, False, False]
+    assert "of the sessions 'ana', 'bob' may be lost" in reports(tmp_path)
+
+
+@pytest.mark.usefixtures("shared")
+def test_a_bad_block_that_no_session_needs_leaves_no_gap(tmp_path):
+    execute(tmp_path / FILE, "UPDATE messages SET block = x'80' WHERE first = 5")
+    assert not any(map(has_gap, read(tmp_path).sessions))
+    assert "messages that no session needs may be lost" in reports(tmp_path)
+
+
+@pytest.mark.usefixtures("shared")
+def test_a_backup_and_a_repair_carry_the_blocks_as_they_are(tmp_path):
+    whole = read(tmp_path)
+    make_backup(edge_config(tmp_path), None, tmp_path / "backup.zip")
+    restore_backup(tmp_path / "backup.zip", restored := tmp_path / "restored")
+    execute(tmp_path / FILE, "UPDATE subscriptions SET filter = 'x' WHERE session = 4")
+    assert (read(restored).blocks, queues(read(restored)), reports(restored)) == (whole.blocks, queues(whole), "")
+    assert read(tmp_path).blocks == whole.blocks
+
+
+@pytest.mark.parametrize("is_sealed", [True, False])
+def test_a_damaged_file_of_an_earlier_release_is_repaired_and_converted(tmp_path, is_sealed):
+    writes = [*session(1, "ana"), copies(1, 1, b"all"), *session(2, "bob"), copies(2, 1, b"bad"), copies(2, 2, b"all")]
+    write_file_of_0_26(tmp_path / FILE, writes)
+    unsealing = "" if is_sealed else "CREATE UNIQUE INDEX segments_last ON segments (session, last);"
+    execute(tmp_path / FILE, f"{unsealing} UPDATE segments SET entries = x'9101' WHERE session = 2 AND last = 1")
+    found = read(tmp_path)
+    assert (queues(found), list(map(has_gap, found.sessions))) == ({"ana": [b"all"], "bob": [b"all"]}, [False, True])
 
 
 @pytest.mark.usefixtures("whole")

@@ -108,7 +108,7 @@ def test_it_holds_what_the_disk_of_the_simulator_holds(tmp_path: Path) -> None:
                     writes.append(RemoveSubscription(session, rng.randrange(3)))
                 case 2 | 3:
                     first, lasts[session] = lasts[session] + 1, lasts[session] + rng.randint(1, 5)
-                    writes.append(Append(session, first, lasts[session], rng.randbytes(9)))
+                    writes.append(Append(session, first, lasts[session], b"\x81" + rng.randbytes(8)))
                 case 4:
                     writes.append(Discard(session, rng.randint(0, lasts[session])))
                 case 5:

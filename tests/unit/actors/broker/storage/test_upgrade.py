@@ -26,6 +26,7 @@ from cluster.coordinator.stored_state import encode_state
 from cluster.users.secrets import StoredSecret
 from tests.support.session_stores import kill
 from tests.support.storage import MEMORY, opened, text_with
+from tests.support.stored_queues import copies, queues, session, write_file_of_0_26
 
 NEW = {"coordinator.db": store.FORMAT, "sessions-3.db": session_store.FORMAT, "outbox.db": outbox_file.FORMAT}
 OLD = {name: number - 1 for name, number in NEW.items()}
@@ -162,6 +163,20 @@ def test_a_rollback_returns_to_the_format_of_a_copy_that_has_a_session_log(kille
     rollback(killed, "--yes")
     assert formats(killed) == OLD
     check_log_is_in_the_older_tables(killed)
+
+
+def test_a_rollback_returns_the_queues_in_their_old_form(older):
+    path, segments = older / "sessions-3.db", [copies(1, 1, b"stored"), copies(1, 2, b"logged")]
+    session_store.delete_sessions(older)
+    write_file_of_0_26(path, [*session(1, "ana"), segments[0]], segments[1:])
+    start(older)
+    with closing(opened(older)) as sessions:
+        assert queues(sessions.read()) == {"ana": [b"stored", b"logged"]}
+    rollback(older, "--yes")
+    with closing(sqlite3.connect(path)) as database:
+        assert database.execute("PRAGMA user_version").fetchone() == (10,)
+        assert database.execute("SELECT session, first, last, entries FROM segments").fetchall() == segments
+        assert not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'messages'").fetchall()
 
 
 class Crash(BaseException):

@@ -116,7 +116,7 @@ def test_an_import_copies_what_is_only_in_the_log(proxied):
 
 def test_a_stop_and_a_start_on_a_full_disk_keep_the_log(small_disk, caplog):
     config, rng = small_disk.config, random.Random(1)
-    segments = [(n, n, rng.randbytes(10_000)) for n in range(30)]
+    segments = [(n, n, b"\x81" + rng.randbytes(10_000)) for n in range(30)]
     with opened(config) as store:
         store.write([SaveSession(1, b""), *(Append(1, *one) for one in segments)])
         with small_disk.full():

@@ -156,7 +156,7 @@ def test_a_former_owner_and_its_successor_never_both_write(config, monkeypatch):
 
 
 def test_a_write_to_a_full_disk_can_be_repeated_until_it_fits(small_disk):
-    config, entries = small_disk.config, random.Random(3).randbytes(300_000)
+    config, entries = small_disk.config, b"\x81" + random.Random(3).randbytes(300_000)
     writes = [SaveSession(1, b"second"), Append(1, 1, 1, entries), DeadLetter(b"once")]
     with opened(config) as store:
         store.write([SaveSession(1, b"first"), DeadLetter(b"older")])
