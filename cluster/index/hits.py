@@ -120,9 +120,9 @@ def empty_hits() -> Hits:
 
 def joined(parts: Sequence[Hits]) -> Hits:
     """Concatenate the hits of consecutive, non-overlapping parts of a batch."""
-    first = 0
-    runs = []
+    runs = np.concatenate([part.runs for part in parts])
+    begin = first = 0
     for part in parts:
-        runs.append(part.runs + np.array((0, 0, first)))  # shift the index of the first match
-        first += part.count
-    return Hits(np.concatenate([part.subscription for part in parts]), np.concatenate(runs))
+        runs[begin : begin + len(part.runs), 2] += first  # shift the index of the first match
+        begin, first = begin + len(part.runs), first + part.count
+    return Hits(np.concatenate([part.subscription for part in parts]), runs)
