@@ -34,13 +34,15 @@ def unhindered_session(connection: Connection) -> DurableSession | None:
 
 
 def record_sent(durable: DurableSession, sent: SentRange) -> None:
-    """Store exchanges that have begun without a frame."""
+    """Record exchanges that have begun without a frame.
+
+    They cause no write, because their identifiers follow from their positions, also when a restart sends them again.
+    """
     state = durable.mqtt
     assert state is not None, "not an MQTT session"
     if state.sent_range is not None and not state.sent_range.is_followed_by(sent):
         state.list_range()
     state.sent_range = sent if state.sent_range is None else state.sent_range.joined(sent)
-    durable.journal.changed(durable, can_wait=True)  # an early PUBACK saves storing the identifier
     durable.journal.expects_pubacks |= len(sent.copies) >= MANY_PUBACKS and not durable.progress.is_half_free
 
 

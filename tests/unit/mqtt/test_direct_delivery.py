@@ -1,6 +1,7 @@
 """QoS 0 notifications that skip the queue, and QoS 1 packets from the fast encoder, in combination with the rest."""
 
 import random
+from copy import copy
 
 import pytest
 
@@ -28,7 +29,7 @@ from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import ConnectPacket, PacketType, Properties, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.plain_reading import puback_ids
 from cluster.mqtt.reader import PacketReader
-from cluster.wire.mqtt_state import SentMessage
+from cluster.wire.mqtt_state import SentMessage, SentRange
 from tests.support.cluster.crashes import crash_peer
 from tests.support.mqtt.many_devices import Fleet
 from tests.support.mqtt.steps import acknowledge, publish, tick_all, with_persistent_subscriber
@@ -108,11 +109,15 @@ def test_the_fast_encoder_changes_nothing_that_a_persistent_session_gets(monkeyp
 
 
 def stored_queues(fleet):
-    """Return the positions, notifications and exchanges that a restart would find."""
+    """Return the positions and notifications that a restart would find, and the exchanges that it cannot derive."""
     found, config, journal = [], Config(), Journal()
     recovered, usage = fleet.assembly.session_disks[fleet.peer].read(), SharedUsage(MessageStore(journal))
     for session in restore_sessions(recovered, journal, usage, config.durable, config.flow, 1 << 20):
         session.mqtt.list_range()
+        for packet_id, one in list(session.mqtt.sent.items()):
+            derived = SentRange(one.position, [one.copy]).listed()
+            if one.position in session.queue.entries and derived == {packet_id: one}:
+                del session.mqtt.sent[packet_id]
         queued = [(one.position, content_of(one.message), one.envelope) for one in session.queue.entries.values()]
         found.append((session.upto, session.queue.next, queued, session.mqtt))
     return found
@@ -190,11 +195,13 @@ def test_a_single_notification_needs_no_frame_and_is_stored_as_with_frames(monke
                 publish(fleet, [1], 1)
                 fleet.send({0: b"\x40\2" + fleet.got(0)[answered].packet_id.to_bytes(2)})
                 fleet.wait(100)
-        return fleet.written, len(stores), stored_queues(fleet)
+        return len(stores), fleet.written, stored_queues(fleet)
 
     direct = exchanges((NotifyBatch, "frame"), (ClientRequests, "handle"))
     monkeypatch.setattr(fast_paths, "ENABLED", False)
-    assert direct == exchanges()
+    with_frames = exchanges()
+    assert direct[1:] == with_frames[1:]
+    assert direct[0] <= with_frames[0]
 
 
 @pytest.mark.parametrize("sizes", [(3, 3), (2, 2, 2)])
@@ -207,7 +214,10 @@ def test_identifiers_wrap_within_a_range_and_between_two(sizes):
         publish(fleet, range(1, size + 1), 1)
     assert [one.packet_id for one in fleet.got(0)] == [65_532, 65_533, 65_534, 65_535, 1, 2]
     fleet.wait(150)
-    assert stored_queues(fleet)[0][-1].sent.keys() == {65_532, 65_533, 65_534, 65_535, 1, 2}
+    state = copy(durable.mqtt)
+    state.sent = dict(state.sent)
+    state.list_range()
+    assert state.sent.keys() == {65_532, 65_533, 65_534, 65_535, 1, 2}
     acknowledge(fleet)
     fleet.wait(150)
     assert (durable.unsettled, stored_queues(fleet)[0][-1].sent) == (0, {})
