@@ -66,7 +66,8 @@ PATHS = {
     # Queueing
     "watermarks of long runs": (f"{DELIVERY}/notification_intake.py", "self._watermarks.take_runs("),
     "merged deliveries": (f"{DELIVERY}/notification_intake.py", "self.gathered.append(message)"),
-    "equal shares": (f"{DELIVERY}/notification_shares.py", "return _split_broadcast("),
+    "equal shares": (f"{DELIVERY}/notification_shares.py", "return zip(sessions, repeat(chunk)"),
+    "shares of everything": (f"{DELIVERY}/notification_shares.py", "return _split_broadcast("),
     "large shares": (f"{DELIVERY}/notification_shares.py", "return _split_with_numpy("),
     "share of one": (f"{DELIVERY}/notification_shares.py", "index = chosen[0]"),
     "one split message": (f"{DELIVERY}/split_messages.py", "run=0, sequence=last)"),

@@ -2,6 +2,7 @@
 
 notification_intake  deduplicates and filters incoming notifications, and queues them
 notification_shares  splits a Deliver message by session
+equal_shares         groups the sessions that get the same notifications
 split_messages       gives MQTT subscribers the original of a split message in place of its readings
 run_tokens           acknowledges runs to the exit points, or withholds that as backpressure
 prompt_subscribers   decides whether a backlog is the subscriber's fault, or whether its publishers must wait

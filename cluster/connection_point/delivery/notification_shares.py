@@ -1,7 +1,7 @@
 """Splits an exit point's Deliver message into one batch of notifications (chunk) per session.
 
-A Deliver message contains each publication once, but each session's chunk needs its own copy. Large messages are split
-with numpy, for all sessions at once. Most messages are small and are split in plain Python.
+A Deliver message contains each publication once, but each distinct share needs its own copy (`equal_shares.py`). Large
+messages are split with numpy, for all sessions at once. Most messages are small and are split in plain Python.
 
 The columns are packed integers of 4 bytes, or 8 in `sequence`. `run`, `sequence` and `lengths` have an item for each
 publication. In this example, session 7 gets publications 0 and 2, and session 9 gets publication 2:
@@ -20,6 +20,7 @@ from itertools import accumulate, chain, repeat
 
 import numpy as np
 
+from cluster.connection_point.delivery.equal_shares import grouped
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.helpers import fast_paths
 from cluster.messages import Deliver
@@ -38,8 +39,23 @@ type SessionShare = tuple[int, Chunk, list[int], Sequence[int]]
 def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
     """Split a Deliver message by session, and yield each session's notifications in order.
 
+    Sessions with equal shares usually follow each other, and get the same chunk. A session can get several chunks.
     `names` holds (publisher, instance, time) for each run in the message.
     """
+    sessions = memoryview(message.sessions).cast("I")
+    if fast_paths.ENABLED and (chunk := _chunk_for_all(message, names)) is not None:
+        return zip(sessions, repeat(chunk), repeat(list(range(len(names)))), repeat(range(len(chunk))), strict=False)
+    if (groups := grouped(message)) is None:
+        return _split(message, names)
+    by_group, members = groups
+    return (
+        (number, chunk, runs, chosen)
+        for group, chunk, runs, chosen in _split(by_group, names)
+        for number in members[group]
+    )
+
+
+def _split(message: Deliver, names: Names) -> Iterator[SessionShare]:
     sessions, notifications = len(message.sessions) // 4, len(message.publication) // 4
     if fast_paths.ENABLED and sessions and notifications == sessions * (len(message.run) // 4):
         return _split_broadcast(message, names)
@@ -90,35 +106,29 @@ def merged(messages: list[Deliver]) -> Deliver:
     )
 
 
+def _chunk_for_all(message: Deliver, names: Names) -> Chunk | None:
+    """Return the one chunk of a message in which all sessions match everything, under equal subscription numbers."""
+    count, size = len(message.sessions) // 4, len(message.run)
+    if not count or len(message.publication) != count * size:
+        return None
+    matches, numbers = message.matches[:size], message.numbers[: len(message.numbers) // count]
+    if matches * count != message.matches or numbers * count != message.numbers:
+        return None
+    return Chunk(names, message.run, message.sequence, message.lengths, matches, numbers, message.payload)
+
+
 def _split_broadcast(message: Deliver, names: Names) -> Iterator[SessionShare]:
     """Split a message in which every session matches every publication, reusing the message's columns."""
-    sessions = memoryview(message.sessions).cast("I")
-    count, size = len(sessions), len(message.run)
-    matches, numbers = message.matches[:size], message.numbers[: len(message.numbers) // count]
-    chunks: Iterator[Chunk]
-    if matches * count == message.matches and numbers * count == message.numbers:  # all sessions' chunks are equal
-        chunks = repeat(Chunk(names, message.run, message.sequence, message.lengths, matches, numbers, message.payload))
-    else:
-        chunks = _broadcast_chunks(message, names)
-    return zip(sessions, chunks, repeat(list(range(len(names)))), repeat(range(size // 4)), strict=False)
-
-
-def _broadcast_chunks(message: Deliver, names: Names) -> Iterator[Chunk]:
-    """Yield each session's notifications from a message in which every session matches every publication.
-
-    Consecutive sessions with equal subscription numbers share one chunk.
-    """
     size, has_single_hits = len(message.run), len(message.numbers) == len(message.matches)
-    first = 0
-    chunk: Chunk | None = None
-    for begin in range(0, len(message.matches), size):
+    runs, chosen = list(range(len(names))), range(size // 4)
+    begin = first = 0
+    for number in unpack(UINT32, message.sessions):
         matches = message.matches[begin : begin + size]
         last = first + (size if has_single_hits else 4 * sum(unpack(UINT32, matches)))
         numbers = message.numbers[first:last]
-        if chunk is None or numbers != chunk.numbers or matches != chunk.matches:
-            chunk = Chunk(names, message.run, message.sequence, message.lengths, matches, numbers, message.payload)
-        yield chunk
-        first = last
+        chunk = Chunk(names, message.run, message.sequence, message.lengths, matches, numbers, message.payload)
+        yield number, chunk, runs, chosen
+        begin, first = begin + size, last
 
 
 def _split_in_python(message: Deliver, names: Names) -> Iterator[SessionShare]:

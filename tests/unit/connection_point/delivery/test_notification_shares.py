@@ -5,7 +5,7 @@ from collections import defaultdict
 
 import pytest
 
-from cluster.connection_point.delivery import notification_shares
+from cluster.connection_point.delivery import equal_shares, notification_shares
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.messages import Deliver
 from cluster.wire.columns import UINT32, UINT64, cut, pack, unpack
@@ -31,7 +31,7 @@ def random_case(rng):
             pack(UINT64, [sequences[place] for place in chosen]),
             pack(UINT32, [len(payloads[place]) for place in chosen]),
             pack(UINT32, matches),
-            rng.randbytes(4 * sum(matches)),
+            pack(UINT32, rng.choices(range(2), k=sum(matches))),
             b"".join(payloads[place] for place in chosen),
         )
         shares.append((session, chunk, used, chosen))
@@ -82,3 +82,33 @@ def test_merged_messages_give_each_session_its_notifications_in_their_order():
             for session, own in notifications(message).items():
                 expected[session] += own
         assert notifications(notification_shares.merged(messages)) == expected
+
+
+@pytest.mark.parametrize("large_bytes", [3, 5, 100])
+def test_grouping_and_dividing_shares_changes_no_notification(monkeypatch, large_bytes):
+    rng = random.Random(large_bytes)
+    messages = [random_case(rng)[0] for _ in range(300)]
+    expected = list(map(notifications, messages))
+    monkeypatch.setattr(equal_shares, "SESSIONS_MIN", 0)
+    monkeypatch.setattr(equal_shares, "LARGE_BYTES", large_bytes)
+    assert any(map(equal_shares.grouped, messages))
+    assert list(map(notifications, messages)) == expected
+
+
+def test_a_file_for_all_is_not_copied_for_sessions_that_get_other_messages_too():
+    count, file = 100, bytes(equal_shares.LARGE_BYTES)
+    payloads = [bytes([number]) for number in range(count)] + [file]
+    message = Deliver(
+        [("p", 1, 1, 0)],
+        bytes(4 * len(payloads)),
+        pack(UINT64, range(len(payloads))),
+        pack(UINT32, map(len, payloads)),
+        b"".join(payloads),
+        pack(UINT32, range(count)),
+        pack(UINT32, [2] * count),
+        pack(UINT32, [index for number in range(count) for index in (number, count)]),
+        pack(UINT32, [1] * 2 * count),
+        pack(UINT32, [number % 3 for number in range(count) for _ in range(2)]),
+    )
+    chunks = [chunk for _, chunk, _, _ in notification_shares.shares(message, message.runs) if file in chunk.payload]
+    assert (len(chunks), len(set(map(id, chunks))), len({id(one.payload) for one in chunks})) == (count, 3, 1)
