@@ -32,7 +32,7 @@ FREQUENT = 3
 
 
 class SaveSession(NamedTuple):
-    """Replace a session's saved state."""
+    """Replace a session's saved state, and delete its offset (see `Discard`), which that state supersedes."""
 
     session: int
     state: bytes
@@ -129,7 +129,10 @@ class Append(NamedTuple):
 
 
 class Discard(NamedTuple):
-    """Delete the session's stored segments of notifications that end at or before the queue position `upto`."""
+    """Save the queue position `upto` as the session's *offset*, and delete the segments that end at or before it.
+
+    The offset is not the highest `upto`, because the queue that an arriving session brings along has lower positions.
+    """
 
     session: int
     upto: int
@@ -259,6 +262,8 @@ class SavedSession(NamedTuple):
     """A migrated session's last received sequence per publisher, as (publisher, instance, sequence)."""
     rule_states: dict[int, list[tuple[bytes, int, bytes]]] = {}  # noqa: RUF012
     """The sorted records of each subscription's rule state, by subscription number."""
+    upto: int = 0
+    """The offset: the position of the last `Discard` that followed the last `SaveSession`, or 0 if none did."""
 
 
 class Recovered(NamedTuple):

@@ -47,6 +47,7 @@ _DELETIONS = Discard, DiscardAside, ForgetMarks, RemoveRule, RemoveSubscription
 class _Rows:
     state: bytes = b""
     deliveries: bytes = b""
+    upto: int = 0
     marks: dict[tuple[str, int], int] = field(default_factory=dict)
     subscriptions: dict[int, SaveSubscription] = field(default_factory=dict)
     segments: dict[int, tuple[int, int, bytes]] = field(default_factory=dict)  # by last position
@@ -127,7 +128,7 @@ class SessionDisk:
         rows = self._sessions.setdefault(write.session, _Rows())
         match write:
             case SaveSession(_, state):
-                rows.state = state
+                rows.state, rows.upto = state, 0
             case SaveDeliveries(_, deliveries):
                 rows.deliveries = deliveries
             case SaveMarks(_, sequences):
@@ -149,6 +150,7 @@ class SessionDisk:
             case Append(_, first, last, entries):
                 rows.segments[last] = (first, last, entries)
             case Discard(_, upto):
+                rows.upto = upto
                 rows.segments = {last: segment for last, segment in rows.segments.items() if last > upto}
             case DiscardAside(_, upto):
                 rows.segments = {
@@ -171,6 +173,7 @@ class SessionDisk:
                     number: sorted((key, *part) for key, parts in keys.items() for part in parts.items())
                     for number, keys in rows.rule_states.items()
                 },
+                rows.upto,
             )
             for session, rows in sorted(self._sessions.items())
         ]

@@ -1,5 +1,6 @@
 """Writes queues as releases up to 0.26 did, and reads queues back as a connection point does."""
 
+import re
 from contextlib import closing
 from dataclasses import replace
 from zlib import crc32
@@ -10,7 +11,7 @@ from actors.broker.storage import session_store
 from actors.broker.storage.checked_database import CheckedDatabase
 from actors.broker.storage.checksums import begin_log, put
 from actors.broker.storage.session_log import encode_record
-from actors.broker.storage.session_tables import LOG, MESSAGES
+from actors.broker.storage.session_tables import LOG, MESSAGES, OFFSETS
 from cluster.config import Durable, Flow
 from cluster.connection_point.durable.formats import decode_block
 from cluster.connection_point.durable.message_store import MessageStore
@@ -23,8 +24,8 @@ RUN, NUMBERS = ("p", 1, 1), bytes(4)
 _LAYOUT_OF_0_26 = replace(
     session_store.LAYOUT,
     format=10,
-    script="\n".join(line for line in session_store.LAYOUT.script.splitlines() if MESSAGES.name not in line),
-    tables=[one for one in session_store.LAYOUT.tables if one is not MESSAGES],
+    script=re.sub(rf"CREATE TABLE IF NOT EXISTS ({MESSAGES.name}|{OFFSETS.name}) .*", "", session_store.LAYOUT.script),
+    tables=[one for one in session_store.LAYOUT.tables if one not in (MESSAGES, OFFSETS)],
 )
 
 
@@ -41,7 +42,7 @@ def copies(number, first, *payloads):
 
 
 def write_file_of_0_26(path, in_tables, in_log=()):
-    """Write a file with checksums and without the table of messages. With `in_log`, it is as a kill leaves it."""
+    """Write a file with checksums and without the tables that 0.27 added. With `in_log`, it is as a kill leaves it."""
     with closing(CheckedDatabase(path, _LAYOUT_OF_0_26, timeout_s=0)) as file, file.transaction() as database:
         session_store.apply_writes(database, in_tables, put)
         if in_log:

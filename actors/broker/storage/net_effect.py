@@ -1,8 +1,8 @@
 """The net effect of the writes in a session log: what the tables still lack.
 
-Its writes are in a normal form, first all deletions and then all rows. Applying them gives the same tables as applying
-the original writes, also if the tables already have any part of that effect. An interrupted checkpoint can therefore
-be repeated from the start of the log.
+Its writes are in a normal form, in which no deletion follows a row that it could delete. Applying them gives the same
+tables as applying the original writes, also if the tables already have any part of that effect. An interrupted
+checkpoint can therefore be repeated from the start of the log.
 
 Blocks are an exception: a RemoveBlock only cancels the block's SaveBlock, so a short-lived block costs the tables
 nothing. If the table has the block, `session_log.py` deletes it there at once.
@@ -85,6 +85,7 @@ class NetEffect:
         """The saved blocks by their first number, with None for one that a later effect has superseded."""
         # The others are by session.
         self._states: dict[int, SaveSession] = {}
+        self._offsets: dict[int, Discard] = {}  # the last Discard, unless a state follows it
         self._deliveries: dict[int, SaveDeliveries] = {}
         self._subscriptions: defaultdict[int, dict[int, SaveSubscription]] = defaultdict(dict)
         self._segments: defaultdict[int, list[Append]] = defaultdict(list)  # ordered by their last positions
@@ -97,6 +98,7 @@ class NetEffect:
             if type(write) is SaveSession:
                 self.rows += write.session not in self._states
                 self._states[write.session] = write
+                self._offsets.pop(write.session, None)
             elif type(write) is Append:
                 self._append(write)
             elif type(write) is Discard or type(write) is DiscardAside:
@@ -136,6 +138,8 @@ class NetEffect:
         self.rows += earlier is None
         if earlier is None or earlier.upto < write.upto:
             self._discards[key] = write
+        if type(write) is Discard:
+            self._offsets[write.session] = write
         if segments := self._segments.get(write.session):
             before, first = len(segments), 0 if type(write) is Discard else bisect_left(segments, ASIDE, key=_last)
             del segments[first : bisect_right(segments, write.upto, key=_last)]
@@ -165,9 +169,10 @@ class NetEffect:
             case ForgetMarks(session):
                 self._marks.pop(session, None)
             case EndSession(session):
-                queue: tuple[dict[int, Any], ...] = self._states, self._deliveries, self._segments
+                queue: tuple[dict[int, Any], ...] = self._states, self._offsets, self._deliveries, self._segments
                 for by_session in (*queue, self._subscriptions, self._marks, self._rules):
                     by_session.pop(session, None)
+                self._discards.pop((Discard, session), None)  # it would save an offset
             case _:
                 raise AssertionError(f"{type(write).__name__} is not logged")
         self.rows += 1
@@ -196,7 +201,8 @@ class NetEffect:
 
     def writes(self) -> Iterator[tuple[Write, int, int]]:
         """Yield the normal form: each write with its number of rows, and the bytes of data in those rows."""
-        for write in chain(self._deletions.values(), self._discards.values(), self._listening):
+        discards = (one for one in self._discards.values() if one is not self._offsets.get(one.session))
+        for write in chain(self._deletions.values(), discards, self._listening):
             yield write, 1, 0
         for session, rules in self._rules.items():
             for number, rule in rules.items():
@@ -205,8 +211,12 @@ class NetEffect:
                 steps = (parts.values() for parts in rule.steps.values())
                 for records in _chunks(chain(rule.snapshots.values(), *steps)):
                     yield SaveRule(session, number, [], records), len(records), sum(map(len, map(_data, records)))
-        # The states come first, because delivery counts are a column of their rows.
-        groups: list[Iterable[Any]] = [self._states.values(), self._deliveries.values(), *self._segments.values()]
+        # The states come first, because they delete the offsets, and delivery counts are a column of their rows.
+        for state in self._states.values():
+            yield state, 1, len(state.state)
+        for offset in self._offsets.values():
+            yield offset, 1, 0
+        groups: list[Iterable[Any]] = [self._deliveries.values(), *self._segments.values()]
         for one in chain(*groups, *(held.values() for held in self._subscriptions.values())):
             yield one, 1, len(one[-1])
         # The blocks come late, so that many are removed before their turn.

@@ -126,6 +126,11 @@ END IF;
 IF to_regclass('messages') IS NULL THEN
 CREATE TABLE messages (slot integer, first bigint, block bytea NOT NULL, PRIMARY KEY (slot, first)) WITH ({_QUEUE});
 ALTER TABLE messages ALTER block SET STORAGE EXTERNAL;
+END IF;
+IF to_regclass('offsets') IS NULL THEN
+CREATE TABLE offsets (
+    slot integer, session bigint, upto bigint NOT NULL, PRIMARY KEY (slot, session)
+) WITH ({_REWRITTEN});
 END IF; END $$;
 """
 LOG_SCHEMA = f"""

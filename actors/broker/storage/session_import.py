@@ -11,6 +11,7 @@ from cluster.config import Config
 from cluster.connection_point.journal import (
     Append,
     DeadLetter,
+    Discard,
     Recovered,
     SaveDeliveries,
     SaveListening,
@@ -57,6 +58,8 @@ def _writes(saved: Recovered) -> Iterator[Write]:
     yield from saved.blocks
     for one in saved.sessions:
         yield SaveSession(one.session, one.state)
+        if one.upto:
+            yield Discard(one.session, one.upto)
         yield SaveDeliveries(one.session, one.deliveries)
         yield from one.subscriptions
         yield from (SaveMarks(one.session, {mark[:2]: mark[2]}) for mark in one.marks)

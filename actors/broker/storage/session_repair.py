@@ -15,6 +15,7 @@ from actors.broker.storage.session_tables import (
     LOG,
     MARKS,
     MESSAGES,
+    OFFSETS,
     REPLACING,
     SEGMENTS,
     SESSIONS,
@@ -52,7 +53,7 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
         # A lost record may have changed any session, or held the snapshot on which a key's later records build.
         found.incomplete.update((SESSIONS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS))
         database.execute("DELETE FROM fold_records WHERE part > 0")
-    for table in (MARKS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS):
+    for table in (MARKS, SUBSCRIPTIONS, SEGMENTS, OFFSETS, FOLD_RECORDS):
         database.execute(f"DELETE FROM {table.name} WHERE session NOT IN (SELECT session FROM sessions)")
     # The other parts of a rule's record would give wrong results.
     parts = [key[:3] for key in found.altered[FOLD_RECORDS]]  # (session, number, key)
@@ -64,7 +65,7 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
         publication = ", ".join(VALID.key)
         keyless = f"({publication}) NOT IN (SELECT {publication} FROM replacing)"
         database.execute(f"DELETE FROM valid WHERE sequence >= 0 AND {keyless}")  # others are notes (`notes.py`)
-    needed = SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS
+    needed = SUBSCRIPTIONS, SEGMENTS, OFFSETS, FOLD_RECORDS
     affects_all = found.is_behind or not found.incomplete.isdisjoint(needed)
     affected = {key[0] for table in needed for key in found.altered[table]}  # each key begins with its session
     names = []
@@ -101,7 +102,10 @@ def _sessions_with_missing_messages(database: sqlite3.Connection) -> set[int]:
     blocks = database.execute("SELECT first, block FROM messages")
     stored = {first + offset for first, block in blocks for offset in decode_block(block)}
     affected = set()
-    for session, encoded in database.execute("SELECT session, state FROM sessions"):
+    sessions = database.execute(
+        "SELECT session, state, ifnull(upto, 0) FROM sessions LEFT JOIN offsets USING (session)"
+    )
+    for session, encoded, offset in sessions:
         state = decode_state(encoded)
         settled = Ranges(state.settled)
         segments = database.execute("SELECT first, entries FROM segments WHERE session = ?", (session,)).fetchall()
@@ -112,7 +116,7 @@ def _sessions_with_missing_messages(database: sqlite3.Connection) -> set[int]:
             for position, (number, _) in enumerate(references_in(entries), first)
             if number not in stored
         )
-        if any(position > state.upto and position not in settled for position in missing):
+        if any(position > max(state.upto, offset) and position not in settled for position in missing):
             affected.add(session)
     return affected
 

@@ -12,7 +12,7 @@ import logging
 import re
 import sqlite3
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from pathlib import Path
 
 import msgspec
@@ -41,6 +41,7 @@ from actors.broker.storage.session_tables import (
     DELIVERIES,
     LOG,
     MESSAGES,
+    OFFSETS,
     ORDERED,
     SEGMENTS,
     SESSIONS,
@@ -73,6 +74,7 @@ CREATE TABLE IF NOT EXISTS subscriptions (
 CREATE TABLE IF NOT EXISTS segments (
     session INTEGER NOT NULL, last INTEGER NOT NULL, first INTEGER NOT NULL, entries BLOB NOT NULL);
 CREATE UNIQUE INDEX IF NOT EXISTS segments_last ON segments (session, last);
+CREATE TABLE IF NOT EXISTS offsets (session INTEGER PRIMARY KEY, upto INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS messages (first INTEGER PRIMARY KEY, block BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS fold_records (
     session INTEGER NOT NULL, number INTEGER NOT NULL, key BLOB NOT NULL, part INTEGER NOT NULL, record BLOB NOT NULL);
@@ -165,7 +167,9 @@ def empty_log(path: Path) -> None:
 
 def apply_writes(database: sqlite3.Connection, writes: Sequence[Write], put_rows: PutRows) -> None:
     """Apply writes to the tables of a file that no SessionStore has open."""
-    _apply(database, TableChanges(writes, _used_in(database)), put_rows)
+    # An earlier release's file has no offsets. Its states and segments show the same.
+    skipped = () if OFFSETS.name in schema_of(database) else (OFFSETS,)
+    _apply(database, TableChanges(writes, _used_in(database)), put_rows, skipped)
 
 
 def _replay_log(database: sqlite3.Connection, put_rows: PutRows) -> None:
@@ -182,11 +186,15 @@ def _used_in(database: sqlite3.Connection) -> dict[Table, int]:
     return {one: database.execute(f"SELECT ifnull(max(used), 0) FROM {one.name}").fetchone()[0] for one in ORDERED}
 
 
-def _apply(database: sqlite3.Connection, changes: TableChanges, put_rows: PutRows) -> None:
+def _apply(
+    database: sqlite3.Connection, changes: TableChanges, put_rows: PutRows, skipped: Container[Table] = ()
+) -> None:
     for table, condition, rows in changes.deletions():
-        _delete(database, table, condition, rows)
+        if table not in skipped:
+            _delete(database, table, condition, rows)
     for table, rows in changes.rows.items():
-        put_rows(database, table, rows)
+        if table not in skipped:
+            put_rows(database, table, rows)
 
 
 class SessionStore:

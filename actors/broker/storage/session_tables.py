@@ -10,6 +10,7 @@ Each table is listed with the write that fills it, whose fields `cluster/connect
     subscriptions  a session's filters and policies (SaveSubscription)
     messages       blocks of the messages that are in any queue, each message once (SaveBlock)
     segments       runs of a session's queued notifications, which refer to these messages (Append)
+    offsets        the position up to which a queue is settled, if that is newer than the session's state (Discard)
     marks          the last sequence number that a migrated session has received from each publisher (SaveMarks)
     fold_records   rule state (SaveRule)
     listening      when the connection point was last alive, so that rules can measure an outage (SaveListening)
@@ -67,6 +68,7 @@ DELIVERIES = Table("sessions", ("session",), ("deliveries",), is_part=True)
 MARKS = Table("marks", ("session", "publisher", "instance"), ("sequence",))
 SUBSCRIPTIONS = Table("subscriptions", ("session", "number"), ("filter", "policy", "normal_form"))
 SEGMENTS = Table("segments", ("session", "last"), ("first", "entries"))
+OFFSETS = Table("offsets", ("session",), ("upto",))
 MESSAGES = Table("messages", ("first",), ("block",))
 FOLD_RECORDS = Table("fold_records", ("session", "number", "key", "part"), ("record",))
 LISTENING = Table("listening", ("id",), ("until_us",))
@@ -78,7 +80,7 @@ BIRTHS = Table("births", ("key",), ("record",))
 LOG = Table("session_log", ("number",), ("record",))
 """The records that the other tables may still lack (`session_log.py`)."""
 
-_OF_SESSION = (SESSIONS, MARKS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS)
+_OF_SESSION = (SESSIONS, MARKS, SUBSCRIPTIONS, SEGMENTS, OFFSETS, FOLD_RECORDS)
 TABLES = (*_OF_SESSION, DELIVERIES, MESSAGES, LISTENING, TOOK, VALID, REPLACING, WITHDRAWALS, BIRTHS)
 ORDERED = (TOOK, WITHDRAWALS)
 """The tables whose last column, `used`, numbers the rows in the order in which they were written."""
@@ -143,6 +145,7 @@ class TableChanges:
             self._put_all(TOOK, [(name, _blob(instance), upto) for (name, instance), upto in latest_first])
         elif type(write) is SaveSession:
             self._put(SESSIONS, (write.session,), write.state)
+            self._delete(OFFSETS, (write.session,))
         elif type(write) is Append:
             session, first, last, entries = write
             # The writes are read from last to first, so a later Discard is already known. A segment that it covers is
@@ -153,6 +156,8 @@ class TableChanges:
         elif type(write) is Discard or type(write) is DiscardAside:
             upto = self._discarded_upto if type(write) is Discard else self._discarded_aside
             upto[write.session] = max(write.upto, upto.get(write.session, -1))
+            if type(write) is Discard:
+                self._put(OFFSETS, (write.session,), write.upto)
         else:
             self._add_other(write)
 
@@ -231,8 +236,9 @@ def recover(read: Callable[[Table], Iterable[Row]]) -> Recovered:
         KeyError: A row belongs to a session that does not exist.
     """
     deliveries: dict[int, bytes | None] = dict(read(DELIVERIES))
+    offsets: dict[int, int] = dict(read(OFFSETS))
     sessions = {
-        session: SavedSession(session, state, deliveries[session] or b"", [], [], [], {})
+        session: SavedSession(session, state, deliveries[session] or b"", [], [], [], {}, offsets.get(session, 0))
         for session, state in sorted(read(SESSIONS))
     }
     for session, publisher, blob, sequence in read(MARKS):

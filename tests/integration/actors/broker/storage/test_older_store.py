@@ -102,7 +102,7 @@ def test_a_rollback_returns_the_old_queues_with_new_identities(older, store_url,
         sessions.write([*session(1, client_id, name=77), copies(1, 1, b"queued"), head])
         if is_killed:  # then all that is only in the session log
             kill(sessions)
-    older.run(("DROP TABLE messages", ()))
+    older.run(("DROP TABLE messages, offsets", ()))
     with closing(PostgresCoordinatorStore(config, 1)) as store:
         store.open()
     assert queues(saved(config)) == {client_id: [b"queued"]}

@@ -26,6 +26,7 @@ from cluster.connection_point.journal import (
     ASIDE,
     Append,
     DeadLetter,
+    Discard,
     EndSession,
     SaveBlock,
     SaveRetained,
@@ -176,6 +177,19 @@ def test_a_bad_block_leaves_a_gap_in_exactly_the_sessions_that_need_it(tmp_path,
     assert queues(found) == {"ana": [b"m2"], "bob": [b"m1"], "eva": [b"m1"], "leo": [b"m1", b"m2"]}
     assert list(map(has_gap, found.sessions)) == [True, True, False, False]
     assert "of the sessions 'ana', 'bob' may be lost" in reports(tmp_path)
+
+
+@pytest.mark.usefixtures("shared")
+@pytest.mark.parametrize(
+    ("change", "gaps"),
+    [("UPDATE offsets SET upto = 2", [3]), ("DELETE FROM messages WHERE first = 1", [0, 1, 2, 3])],
+    ids=["altered offset", "lost block"],
+)
+def test_an_offset_is_checked_and_settles_only_its_positions(tmp_path, change, gaps):
+    with opened(tmp_path) as files:
+        files.write([Discard(4, 1)])
+    execute(tmp_path / FILE, change)
+    assert [index for index, one in enumerate(read(tmp_path).sessions) if has_gap(one)] == gaps
 
 
 @pytest.mark.usefixtures("shared")

@@ -82,7 +82,7 @@ def test_a_session_is_read_as_it_was_written(tmp_path: Path) -> None:
     )
     store.write([Discard(7, 3), RemoveSubscription(7, 0), SaveWatermarks({("p", (1 << 64) - 1): 12})])
     assert store.read() == Recovered(
-        [SavedSession(7, b"two", b"counts", [], [(4, 4, b"d")], [("q", 2**64 - 1, 4)])],
+        [SavedSession(7, b"two", b"counts", [], [(4, 4, b"d")], [("q", 2**64 - 1, 4)], upto=3)],
         [("p", 2**64 - 1, 12)],
         [],
         [],

@@ -21,7 +21,7 @@ from actors.broker.uplink import outbox_file
 from actors.cli import main
 from actors.tools.backup.rollback import roll_back_directory
 from actors.tools.commands import restart_notes
-from cluster.connection_point.journal import SaveSession
+from cluster.connection_point.journal import Discard, EndSession, SaveSession
 from cluster.coordinator.stored_state import encode_state
 from cluster.users.secrets import StoredSecret
 from tests.support.session_stores import kill
@@ -168,7 +168,7 @@ def test_a_rollback_returns_to_the_format_of_a_copy_that_has_a_session_log(kille
 def test_a_rollback_returns_the_queues_in_their_old_form(older):
     path, segments = older / "sessions-3.db", [copies(1, 1, b"stored"), copies(1, 2, b"logged")]
     session_store.delete_sessions(older)
-    write_file_of_0_26(path, [*session(1, "ana"), segments[0]], segments[1:])
+    write_file_of_0_26(path, [*session(1, "ana"), segments[0]], [EndSession(2), Discard(1, 0), segments[1]])
     start(older)
     with closing(opened(older)) as sessions:
         assert queues(sessions.read()) == {"ana": [b"stored", b"logged"]}

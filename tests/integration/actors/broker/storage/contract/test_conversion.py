@@ -51,7 +51,7 @@ def left_by_0_26(config, in_tables, in_log=(), slot=0):
         store.write(in_log)
         kill(store)
     with closing(Postgres(config)) as server:
-        server.run(("DROP TABLE messages", ()))
+        server.run(("DROP TABLE messages, offsets", ()))
 
 
 def interrupt(patch, steps):

@@ -13,7 +13,7 @@ from actors.broker.storage.session_import import import_sessions
 from actors.broker.storage.session_stores import delete_sessions, open_sessions
 from actors.broker.storage.waiting import must_wait
 from cluster.config import StoreSettings
-from cluster.connection_point.journal import Append, SaveSession
+from cluster.connection_point.journal import Append, Discard, SaveSession
 from cluster.messages import Store
 from cluster.testing.session_disk import SessionDisk
 from tests.support.session_stores import (
@@ -98,6 +98,19 @@ def test_the_format_is_raised_until_the_log_of_the_last_slot_is_empty(config):
         assert store.read().sessions[0].state == b"killed"
         store.write([SaveSession(1, b"stopped")])
     assert not keeps_earlier_releases_out(config)
+
+
+def test_the_offset_is_the_last_discard_after_the_state(config):
+    state, arrived = SaveSession(1, b"state"), Append(1, 3, 4, b"brought along")
+    histories = {
+        7: [state, Discard(1, 5), Discard(1, 7)],
+        0: [state, Discard(1, 900), arrived, state],
+        3: [state, Discard(1, 900), arrived, state, Discard(1, 3)],
+    }
+    for upto, writes in histories.items():
+        killed(config, upto, *([one] for one in writes))
+        [found] = saved(config, upto).sessions
+        assert (found.upto, found.segments) == (upto, [arrived[1:]] * (arrived in writes))
 
 
 def test_a_fresh_start_deletes_the_logs(config):

@@ -217,7 +217,7 @@ def test_the_number_of_statements_does_not_grow_with_the_batch(proxied, monkeypa
                 for n in range(size)
             ]
             store.write([write for writes in kinds for write in writes])
-    assert counts == [3, 1, 7], "the first record also raises the format; closing writes the tables, and lowers it"
+    assert counts == [3, 1, 9], "the first record also raises the format; closing writes the tables, and lowers it"
 
 
 def test_a_huge_batch_is_split_into_statements_that_the_server_accepts(proxied, monkeypatch):
