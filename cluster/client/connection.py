@@ -396,6 +396,7 @@ class ClientConnection:
                 self.error = error
                 return False, trouble_of(error)
             reason = await link.ended
+            self.error = link.error
             if link.went_silent:
                 self._silent = connector, asyncio.get_running_loop().time() + AVOIDED_S
             return opened, reason

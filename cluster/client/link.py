@@ -4,6 +4,7 @@ import asyncio
 from typing import Protocol
 
 from cluster.client.address import TLS_SCHEME
+from cluster.client.tls import TlsError, refusal_in
 
 
 class LinkListener(Protocol):
@@ -38,6 +39,8 @@ class Link(asyncio.Protocol):
         """Whether this is the old connection of a migrating client."""
         self.went_silent = False
         """Whether the link has ended because nothing arrived from the broker any more."""
+        self.error: TlsError | None = None
+        """The broker's refusal of the client's certificate. TLS 1.3 reports it only after the client's handshake."""
         self.opened: asyncio.Future[bool] = loop.create_future()
         """Resolves to True after the login, or to False if the link ends first."""
         self.ended: asyncio.Future[str] = loop.create_future()
@@ -61,6 +64,8 @@ class Link(asyncio.Protocol):
         if not self.gone.done():
             self.gone.set_result(None)
         reason = "the broker closed the connection" if exception is None else str(exception) or repr(exception)
+        if not self._heard and (error := refusal_in(exception)) is not None:
+            self.error, reason = error, str(error)
         transport = self._transport
         if not self._heard and transport is not None and transport.get_extra_info("sslcontext") is None:
             reason += " before it sent any data: this may be the wrong port, such as the one for MQTT"

@@ -4,6 +4,7 @@ The server's certificate is always verified. `address.py` chooses the name that 
 """
 
 import os
+import re
 import ssl
 from weakref import WeakValueDictionary
 
@@ -15,6 +16,7 @@ FilePath = str | os.PathLike[str]
 _UNKNOWN_AUTHORITY = (18, 19, 20, 21)
 _OTHER_NAME = (62, 64)
 """OpenSSL's error codes (X509_V_ERR_...) for a certificate that does not have the expected name."""
+_CERTIFICATE_ALERT = re.compile("ALERT_.*(CERTIFICATE|UNKNOWN_CA|DECRYPT_ERROR)")  # the last is for a bad signature
 _contexts: WeakValueDictionary[object, ssl.SSLContext] = WeakValueDictionary()
 """A cache of TLS contexts, by file names and modification times. Loading the system's CAs takes 31 ms and 830 kB."""
 
@@ -84,6 +86,13 @@ def refused(error: ssl.SSLError, address: str) -> TlsError:
     elif error.verify_code in _OTHER_NAME:
         hint = "; `server_name` sets the name that the certificate must have"
     return TlsError(f"the certificate of {address} is refused: {error.verify_message.rstrip('.')}{hint}")
+
+
+def refusal_in(error: Exception | None) -> TlsError | None:
+    """Return the refusal if a connection has ended with the broker's alert about the client's certificate."""
+    if isinstance(error, ssl.SSLError) and _CERTIFICATE_ALERT.search(getattr(error, "reason", None) or ""):
+        return TlsError(f"the broker does not accept the client's certificate, or needs one{_why(error)}")
+    return None
 
 
 def _why(error: Exception) -> str:

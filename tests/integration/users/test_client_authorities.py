@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 
 from actors.broker.listener import handshakes
 from cluster import connect
-from cluster.errors import KittiwakeError
+from cluster.errors import ConnectionLostError, KittiwakeError
 from cluster.health.verdict import certificate_faults
 from tests.support.brokers.edge import edge_broker
 from tests.support.brokers.shells import LOOPBACK
@@ -92,6 +92,15 @@ async def test_an_issuing_authority_needs_no_root_and_admits_none_of_its_sibling
     laptop[0].write_text(laptop[0].read_text() + laptops.file.read_text() + root.file.read_text())
     async with port_with(tmp_path, [vans], *[list_of(vans)] * has_list) as port:
         assert (await port.admits(vans.certificate("van-1")), await port.admits(laptop)) == (True, False)
+
+
+@conversation
+async def test_the_sdk_does_not_retry_a_certificate_that_is_refused_at_its_first_login(tmp_path):
+    async with port_with(tmp_path, [authority(tmp_path, "vans")]) as port:
+        with pytest.raises(ConnectionLostError, match="unknown ca") as raised:
+            async with port.connect(authority(tmp_path, "laptops", "laptops").certificate("van-1")):
+                pass
+        assert raised.value.code == "tls"
 
 
 @pytest.mark.parametrize("revoked", ["issuing", "middle"])
