@@ -24,7 +24,15 @@ from cluster.payloads.decoded import (
     check_size,
 )
 from cluster.payloads.influx import decode_lines, looks_like_lines
-from cluster.payloads.text import decode_damaged_json, is_binary, number_if_obvious, short_text, spliced, to_text
+from cluster.payloads.text import (
+    decode_damaged_json,
+    is_binary,
+    is_binary_file,
+    number_if_obvious,
+    short_text,
+    spliced,
+    to_text,
+)
 from cluster.payloads.ultralight import decode_measures, looks_like_measures
 
 CONTENT_TYPES: Final = {
@@ -148,7 +156,9 @@ def detect(payload: bytes) -> tuple[str, Any]:
             with suppress(UndecodableError):
                 if _has_names(document := DECODERS[name](payload)):
                     return name, document
-    text = "" if is_binary(payload) else _bounded_text(payload)
+    # A large file would otherwise be reported as exceeding the limit of a format that it does not have.
+    is_opaque = is_binary(payload) or (len(payload) > DECODED_BYTES and is_binary_file(payload))
+    text = "" if is_opaque else _bounded_text(payload)
     if text.startswith(("{", "[", '"')) or text in ("true", "false"):
         return "json", decode_damaged_json(text)
     if looks_like_lines(text) and _has_number(batch := decode_lines(text)):

@@ -21,6 +21,8 @@ PADDING: Final = " \t\r\n\0\ufeff"
 # A byte order mark, or the start of JSON in either byte order. Each group has the name of its codec.
 _UTF_16 = re.compile(rb"(?P<utf_16>\xff\xfe|\xfe\xff)|(?P<utf_16_be>\0[{\[]\0)|(?P<utf_16_le>[{\[]\0[^\0]\0)")
 _CONTROL = re.compile(rb"[\x01-\x08\x0e-\x1b]")
+_SAMPLE_BYTES = 4096
+_STRAY_CONTROLS = 16  # what a damaged text may have in the sample; compressed data has about 350
 _PACKED_NUMBER = re.compile(  # binary numbers that could be mistaken for padded text or Latin-1
     rb"(?s)\0.*"  # a small big-endian integer
     rb"|..\0\0(?:\0{4})?"  # a small little-endian integer of 4 or 8 bytes
@@ -71,6 +73,12 @@ def to_text(payload: bytes) -> str:
 def is_binary(payload: bytes) -> bool:
     """Return whether a payload looks binary. Only its first bytes are checked, so this takes constant time."""
     return _CONTROL.search(payload, 0, 16) is not None and not _UTF_16.match(payload) and b"{" not in payload[:4]
+
+
+def is_binary_file(payload: bytes) -> bool:
+    """Return whether a large payload is binary after a header of text, as a PDF file is. This takes constant time."""
+    has_controls = len(_CONTROL.findall(payload, 0, _SAMPLE_BYTES)) > _STRAY_CONTROLS
+    return has_controls and not _UTF_16.match(payload) and b"{" not in payload[:4]
 
 
 def short_text(payload: bytes) -> str | None:

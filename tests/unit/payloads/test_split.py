@@ -147,6 +147,13 @@ def test_a_message_beyond_the_limits_stays_whole(payload, rule, reason):
     assert len(split([{"t": 1}] * READINGS_MAX)) == READINGS_MAX
 
 
+@pytest.mark.parametrize("start", [b"%PDF-1.7\n%\xe2\xe3\xcf\xd3\n1 0 obj\n", b"ftypheic" * 2, b"\xff" * 16])
+def test_a_large_binary_file_exceeds_no_limit_of_a_format(start):
+    reader = splitting()
+    assert reader.readings("t", start + random.Random(0).randbytes(300_000)) == [{"topic": "t"}]
+    assert not any("KiB" in one for one in reader.losses.take_notices())
+
+
 @pytest.mark.full(after=1)
 @pytest.mark.parametrize("rule", [{}, {"root": "d"}, {"root": "0.d", "numbers": True}, {"preset": "chirpstack"}])
 def test_damaged_payloads_give_valid_readings(rule):
