@@ -31,7 +31,7 @@ from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Result, Run
 from cluster.rules.keys import Key, Per
 from cluster.rules.parser import parse_key
 from cluster.wire.columns import U64, UINT32, Column, pack, unpack
-from cluster.wire.draws import draw_of_key, draws_of, mixed, seed_of, weight
+from cluster.wire.draws import draw_of_key, draws_of, mixed, rank, seed_of, weight
 from cluster.wire.results import PUBLISHER_PREFIX
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
@@ -87,12 +87,7 @@ def _choose(
         key = keys.get(first_member.per)
         group_draw = draw if key is None else draw_of_key(key)
         *_, chosen = max(
-            (
-                result is None or accepts_result(member, result),
-                member.is_connected,
-                weight(group_draw, member.name),
-                member.name,
-            )
+            (result is None or accepts_result(member, result), rank(member, group_draw), member.name)
             for _, _, member in matching
         )
         # A migrating durable session exists at two connection points under one name, and both need the publication.
@@ -143,21 +138,21 @@ def _winners(
     group = np.array([groups.setdefault(one.group, len(groups)) for one in listed])[row]
     name = np.array([one.name for one in listed], U64)[row]
     # The order of `_choose` as two bits: 2 if the member takes a condition's result, and 1 if it is connected.
-    rank = np.array([2 + one.is_connected for one in listed], np.uint8)[row]
+    tier = np.array([2 + one.is_connected for one in listed], np.uint8)[row]
     is_result = np.array([one.publisher.startswith(PUBLISHER_PREFIX) for one in runs])[run]
     if hits := np.flatnonzero(is_result).tolist():
         for hit, payload in zip(hits, payloads(place[is_result]), strict=True):
             if not accepts_result(listed[row[hit]], _attributes(payload)):
-                rank[hit] -= 2
+                tier[hit] -= 2
     draw = _draws(runs, run_of, sequence_of, place)
     if any(one.per for one in listed):
         hashes = _keys_of_hits(listed, runs, run_of, payloads, row, place)
         draw = np.where(hashes, mixed(hashes & 0xFFFFFFFF), draw)
-    # Each pair of a publication and a group is one contest. The best score among the best rank wins it.
+    # Each pair of a publication and a group is one contest. The best score among the best tier wins it.
     _, contest = np.unique(place * len(groups) + group, return_inverse=True)
     # `mixed` is a bijection, so members competing for one publication tie only if their names are equal.
     score = weight(draw, name)
-    wins: Column = score == _greatest(np.where(rank == _greatest(rank, contest), score, 0), contest)
+    wins: Column = score == _greatest(np.where(tier == _greatest(tier, contest), score, 0), contest)
     return wins
 
 

@@ -3,7 +3,7 @@
 from hashlib import blake2b
 from zlib import crc32
 
-from cluster.messages import Run
+from cluster.messages import GroupMember, Run
 from cluster.wire.columns import Column
 
 _MASK = (1 << 64) - 1
@@ -22,6 +22,15 @@ def draw_of_key(key: bytes) -> int:
 
 def seed_of(run: Run) -> int:
     return int.from_bytes(blake2b(f"{run.instance} {run.publisher}".encode(), digest_size=8).digest())
+
+
+def rank(member: GroupMember, draw: int, *, is_ready: bool = True) -> tuple[bool, bool, int]:
+    """Return a member's rank for a draw. Of the members that may take a message, the highest gets it.
+
+    Args:
+        is_ready: Whether the member can take the message now. Only a message that is handed back asks that.
+    """
+    return member.is_connected, is_ready, weight(draw, member.name)
 
 
 def weight[Bits: (int, Column)](draw: Bits, name: Bits) -> Bits:

@@ -1,7 +1,7 @@
 """Picks the member of a shared group that takes a message which another member has left behind.
 
-The rules are those of the exit point (`exit_point/shared_groups.py`), so a key goes to the member that also gets its
-later messages. A message without a key prefers a member that can take it now.
+It ranks the members as the exit point does (`wire/draws.py`), so a key goes to the member that also gets its later
+messages. A message without a key prefers a member that can take it now.
 """
 
 from collections import defaultdict
@@ -15,7 +15,7 @@ from cluster.conditions.asking import accepts_result
 from cluster.language import decode_normal, normal_matches
 from cluster.messages.hand_back import ListedMember, SharedMessage
 from cluster.rules.parser import parse_key
-from cluster.wire.draws import draw_of_key, mixed, weight
+from cluster.wire.draws import draw_of_key, mixed, rank
 from cluster.wire.results import PUBLISHER_PREFIX
 from cluster.wire.split import is_split, narrowed, readings_in
 
@@ -57,8 +57,7 @@ class Candidates:
         key = None if self._per is None else self._per.key(values, publisher)
         draw = mixed(crc32(publisher.encode()) ^ message.sequence) if key is None else draw_of_key(key)
 
-        def rank(one: ListedMember) -> tuple[bool, bool, int]:
-            is_preferred = key is not None or (one.is_settled and one.has_space)
-            return one.member.is_connected, is_preferred, weight(draw, one.member.name)
+        def rank_of(one: ListedMember) -> tuple[bool, bool, int]:
+            return rank(one.member, draw, is_ready=key is not None or (one.is_settled and one.has_space))
 
-        return max(matching, key=rank, default=None)
+        return max(matching, key=rank_of, default=None)
