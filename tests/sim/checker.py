@@ -233,7 +233,7 @@ def check_session(session: Session, publications: list[Publication], now: int) -
         certain = [number for number in certain if not _given(session, number, publication)]
         for number in certain:
             require(
-                session.policies[number].startswith(LOSSY),
+                session.policy(number).startswith(LOSSY),
                 f"{name}: #{publication.number} {publication.attributes} never came for {number}",
             )
             by_number[number][0] += 1

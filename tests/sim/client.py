@@ -129,6 +129,12 @@ class Session:
     rebound: bool = False
     served: dict[int, Served] = field(default_factory=dict)
 
+    def policy(self, number: int) -> str:
+        """Return the policy by which a subscription may have lost notifications."""
+        policy, client = self.policies.get(number, "none"), self.client
+        was_restricted = any(one.filter not in ("all", None) for one in client.permits)
+        return "drop_oldest" if policy == "block" and client.has_default_stall and was_restricted else policy
+
     @property
     def dropped(self) -> int:
         """The number of notifications reported as dropped."""
@@ -164,6 +170,7 @@ class Client:
         self.eager = True
         self.asked_to_move = False
         self.permits: list[State] = []  # history of receive permissions; empty without users
+        self.has_default_stall = False  # its role has no `stall_ms`, so it blocks only while it may receive everything
         self.connection_point = 0
         self.session: Session | None = None
         self.sessions: list[Session] = []
@@ -504,7 +511,7 @@ class Client:
         session = self.session
         session.dropped_for[reason] = session.dropped_for.get(reason, 0) + notifications
         for number, count in counts:
-            policy = session.policies.get(number, "none")
+            policy = session.policy(number)
             require(
                 policy.startswith(LOSES_BY[reason]),
                 f"{self.name}: subscription {number} with policy {policy} had drops by {reason}",

@@ -56,6 +56,10 @@ class Permits:
             self.of[client_id] = [State(self._receives[client_id], 0, 0)]
         return self.of[client_id]
 
+    def has_default_stall(self, client_id: str) -> bool:
+        """Return whether a client's role lacks `stall_ms`. The others, and the programs' roles, let `block` block."""
+        return list(self.of).index(client_id) % 2 == 0
+
     def change(self) -> None:
         """Change the receive permission of one or more clients, or disable or re-enable a user."""
         if self._rng.random() < 0.25:
@@ -85,14 +89,17 @@ class Permits:
 
     def tell(self) -> None:
         """Send the current users document to the coordinator."""
-        # The checker lets the policy `block` lose nothing, which a restricted role must allow explicitly.
-        limits = msgspec.structs.replace(UNLIMITED, stall_ms=self._world.plan.config.flow.stall_ms)
+        stall_ms = self._world.plan.config.flow.stall_ms
         roles = {
             name: Role(
                 set={"by": "{user}"},
                 publish=PUBLISHES if name in self._restricted else "all",
                 receive=self._receives[name],
-                limits=msgspec.structs.replace(limits, publications_per_s=RATES[place % len(RATES)]),
+                limits=msgspec.structs.replace(
+                    UNLIMITED,
+                    stall_ms=None if name in self._restricted and self.has_default_stall(name) else stall_ms,
+                    publications_per_s=RATES[place % len(RATES)],
+                ),
             )
             for place, name in enumerate(self.of)
         }

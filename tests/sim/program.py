@@ -120,6 +120,7 @@ class Program:
         self._former_until_ms = 0
         self.addresses: list[str] = []  # preferred addresses for the next connection
         self.permits = world.permits_of(client_id)
+        self.has_default_stall = False
         self.record = Record() if former is None else former.record
         self.sessions: list[Session] = [] if former is None else former.sessions
         if former is None:

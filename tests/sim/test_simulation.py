@@ -8,7 +8,7 @@ from functools import lru_cache
 import pytest
 
 from cluster.messages import COORDINATOR_PEER, Instruction, Persist
-from tests.sim.client import NEVER
+from tests.sim.client import NEVER, Client
 from tests.sim.detection import first_catch
 from tests.sim.plan import SCENARIOS
 from tests.sim.run import play
@@ -67,6 +67,21 @@ def test_only_an_unanswered_unpublish_for_any_instance_may_withdraw_a_later_publ
         world._publish(client)
     excused = [one for one in world.publications if one.withdrawal != NEVER]
     assert excused == (later.publications[:1] if is_for_any and not is_answered else [])
+
+
+def test_a_restricted_role_without_stall_ms_loses_its_own_oldest_and_is_told(monkeypatch) -> None:
+    policies, dropped = [], Client._dropped
+
+    def record(client, reason, notifications, counts):
+        policies.extend(client.session.policies[number] for number, _ in counts)
+        dropped(client, reason, notifications, counts)
+
+    monkeypatch.setattr(Client, "_dropped", record)
+    for seed in range(100):
+        assert play(seed, "users").failure is None, seed
+        if "block" in policies:
+            break
+    assert "block" in policies
 
 
 def test_a_run_is_worth_something() -> None:

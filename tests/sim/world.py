@@ -571,6 +571,7 @@ class World:
         client.acknowledged_hook = self.acknowledged  # type: ignore[method-assign]
         client.doubles_may_come = lambda: self._recovered or self.scaling.deaths > 0  # type: ignore[method-assign]
         client.permits = self.permits_of(client_id)
+        client.has_default_stall = self.permits is not None and self.permits.has_default_stall(client_id)
         self.clients.append(client)
         return client
 
