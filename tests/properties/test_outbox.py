@@ -7,6 +7,7 @@ import msgpack
 import msgspec
 import pytest
 
+from cluster.connection_point.queue import match_index, outbox
 from cluster.connection_point.queue.drops import Drops
 from cluster.connection_point.queue.outbox import REASONS, MemoryQueue, Position
 from cluster.language.queue_policy import Policy
@@ -57,6 +58,15 @@ def test_any_policies(block: int) -> None:
         models.append(play(seed, {number: rng.choice(kinds) for number in numbers}, closing=True))
     assert all(total(models, reason) for reason in REASONS), "the draw misses a way to drop"
     assert any(model.overflowed for model in models)
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_closing_subscriptions_of_an_indexed_queue(seed: int, monkeypatch) -> None:
+    monkeypatch.setattr(outbox, "INDEXED_FROM", 1)
+    monkeypatch.setattr(match_index, "PRUNED_MIN", 2)
+    rng = random.Random(seed)
+    kinds = rng.sample(POLICIES, rng.randint(1, 2))
+    play(seed, {number: rng.choice(kinds) for number in range(6)}, closing=True)
 
 
 PAGES = (64, MASK_PAGE, 2 * MASK_PAGE)

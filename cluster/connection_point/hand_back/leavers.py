@@ -143,7 +143,7 @@ class LeavingMembers:
         buffered = [] if session.arrival is None else session.arrival.buffer or []
         sent, unsent = ([], []) if protocol is None else protocol.shared_messages(leavers)
         self._hand_back(_uncounted_if_connected(leavers), sent)
-        self._hand_back(leavers, [*unsent, *_owed_in(session.outbox.waiting() + buffered)])
+        self._hand_back(leavers, [*unsent, *_owed_in(session.outbox.matching(leavers) + buffered)])
         if protocol is not None and cause is not None:  # a connection that moves keeps its messages
             protocol.give_up_shared(leavers)
         session.outbox.keep(subscriptions.live)

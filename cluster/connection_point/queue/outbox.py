@@ -45,6 +45,7 @@ from cluster.connection_point.queue.conflation import KeyAttributes, Newest
 from cluster.connection_point.queue.drops import FEW_BYTES, DropLog
 from cluster.connection_point.queue.flight import Flight
 from cluster.connection_point.queue.interface import Position, SessionQueue
+from cluster.connection_point.queue.match_index import MatchIndex
 from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_DEQUE
 from cluster.language.queue_policy import (
@@ -78,6 +79,8 @@ _PUBLISHED: Final = -1
 _BORROWED: Final = -2
 """Another one, for the space that the queue has borrowed."""
 
+INDEXED_FROM = 32
+"""A queue with more entries is indexed until it is empty. Each entry is one part of the `MatchIndex`."""
 RUN_NAME_BYTES = 160
 """The maximum encoded size of a run's name in a frame, which is (publisher, instance, time)."""
 
@@ -124,6 +127,7 @@ class MemoryQueue(SessionQueue):
         self._queue: OrderedDict[int, _QueuedStretch] = OrderedDict()
         self._droppable: OrderedDict[int, _QueuedStretch] = OrderedDict()
         self._messages = self._bytes = 0  # totals of _queue
+        self._index: MatchIndex | None = None  # of _queue
         # The tail of _queue that exceeds the limit and blocks publishers, with its totals.
         self._beyond: deque[_QueuedStretch] = NO_DEQUE
         self._beyond_messages = self._beyond_bytes = 0
@@ -411,7 +415,7 @@ class MemoryQueue(SessionQueue):
     def keep(self, live: Column) -> None:
         """Remove the queued notifications of closed subscriptions. `live` is a mask by subscription number.
 
-        The remaining notifications are queued again under the policies of their remaining subscriptions. Admitted
+        A notification that also matches others continues under the policies of its remaining subscriptions. Admitted
         notifications stay admitted, and a notification stops blocking its publisher once no blocking subscription is
         left.
         """
@@ -422,8 +426,44 @@ class MemoryQueue(SessionQueue):
             self._fresh_messages -= len(before) - len(entry.chunk)
             self._fresh_bytes -= before.size - entry.chunk.size
         self._fresh = deque(entry for entry in self._fresh if len(entry.chunk))
-        if any(entry.chunk.only(live) is not entry.chunk for entry in self._queue.values()):
-            self._queue_again(lambda chunk: chunk.only(live))
+        closed = [number for number in self._subscriptions() if number >= len(live) or not live[number]]
+        rests = [(one, rest) for one in self._entries_of(closed) if (rest := one.chunk.only(live)) is not one.chunk]
+        if not all(self._keeps_policy(entry, rest) for entry, rest in rests):
+            self._queue_again(lambda chunk: chunk.only(live))  # another policy can change what happens to the others
+            return
+        if self._index is not None:
+            self._index.discard(closed)
+        for entry, rest in rests:
+            if len(rest):
+                self._replace(entry, rest)
+            else:
+                self._remove(entry)
+        self._advance()
+
+    def _keeps_policy(self, entry: _QueuedStretch, rest: Chunk) -> bool:
+        """Return whether an entry may stay as it is, with only the notifications and matches of `rest`."""
+        if not len(rest):
+            return True
+        strictness, part, conflating = next(iter(self._alike(rest)))
+        if strictness == _BLOCK and not self.may_block:
+            strictness = _OLDEST
+        return strictness == entry.strictness and len(part) == len(rest) and not conflating
+
+    def _subscriptions(self) -> Collection[int]:
+        """Return the numbers of all subscriptions that have a match in `_queue`, and perhaps of others."""
+        if self._index is not None:
+            return self._index.subscriptions
+        return set(columns.unpack(UINT32, b"".join([entry.chunk.numbers for entry in self._queue.values()])))
+
+    def _entries_of(self, subscriptions: Collection[int]) -> list[_QueuedStretch]:
+        """Return, in order, the entries of `_queue` that may have a match of these subscriptions."""
+        if self._index is None:
+            return list(self._queue.values()) if subscriptions else []
+        return list(filter(None, map(self._queue.get, self._index.parts_of(subscriptions))))
+
+    def matching(self, subscriptions: Collection[int]) -> list[Chunk]:
+        """Return, in order, the queued chunks that may have a match of these subscriptions."""
+        return [entry.chunk for entry in (*self._entries_of(subscriptions), *self._fresh)]
 
     def behind(self, position: int) -> list[tuple[Position, Chunk]]:
         """Return the queued chunks that follow a position, in order, each with its own position."""
@@ -462,7 +502,7 @@ class MemoryQueue(SessionQueue):
         self._clear_queue()
 
     def _clear_queue(self) -> None:
-        self._queue = OrderedDict()
+        self._queue, self._index = OrderedDict(), None
         self._droppable.clear()
         self._newest.clear()
         self._beyond.clear()
@@ -487,21 +527,31 @@ class MemoryQueue(SessionQueue):
             self._droppable[entry.number] = entry
         self._messages += len(entry.chunk)
         self._bytes += entry.chunk.size
+        if self._index is not None:
+            self._add_to_index(self._index, entry)
+        elif len(self._queue) > INDEXED_FROM:
+            self._index = MatchIndex()
+            for one in self._queue.values():
+                self._add_to_index(self._index, one)
+
+    def _add_to_index(self, index: MatchIndex, entry: _QueuedStretch) -> None:
+        if index.add(entry.number, set(memoryview(entry.chunk.numbers).cast("I"))):
+            index.prune(self._queue.keys())
 
     def _remove(self, entry: _QueuedStretch) -> None:
         del self._queue[entry.number]
+        if not self._queue:
+            self._index = None
         self._droppable.pop(entry.number, None)
         if entry.strictness == _LATEST:
             self._newest.remove(entry.number)
         self._messages -= len(entry.chunk)
         self._bytes -= entry.chunk.size
         if entry.beyond:
-            # Entries beyond the limit cannot be dropped, so they leave in order.
-            assert self._beyond[0] is entry, "what is beyond the limit leaves in order"
-            self._set_admitted()
+            self._set_admitted(entry)
 
     def _replace(self, entry: _QueuedStretch, rest: Chunk) -> None:
-        """Shrink an entry to `rest`. The entry must be droppable or at the head of the queue."""
+        """Shrink an entry to `rest`."""
         if entry.beyond:
             self._beyond_messages -= len(entry.chunk) - len(rest)
             self._beyond_bytes -= entry.chunk.size - rest.size
@@ -516,8 +566,8 @@ class MemoryQueue(SessionQueue):
         self._beyond_messages += len(entry.chunk)
         self._beyond_bytes += entry.chunk.size
 
-    def _set_admitted(self) -> None:
-        entry = self._beyond.popleft()
+    def _set_admitted(self, entry: _QueuedStretch) -> None:
+        self._beyond.remove(entry)  # it is the first, unless its subscription was closed
         entry.beyond = False
         self._beyond_messages -= len(entry.chunk)
         self._beyond_bytes -= entry.chunk.size
@@ -530,7 +580,7 @@ class MemoryQueue(SessionQueue):
             size = self._bytes - self._beyond_bytes + first.size
             if messages > self.message_limit or size > self.byte_limit:
                 return
-            self._set_admitted()
+            self._set_admitted(self._beyond[0])
 
     def waiting(self) -> list[Chunk]:
         """Return the queued chunks in order."""

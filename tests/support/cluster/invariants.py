@@ -127,6 +127,11 @@ def check_memory_queue(queue: MemoryQueue) -> None:
     assert queue._beyond_messages == sum(len(entry.chunk) for entry in queue._beyond)
     assert queue._beyond_bytes == sum(entry.chunk.size for entry in queue._beyond)
     assert queue.is_prompt or not (queue._over() and queue._droppable), "over the limit with something that may go"
+    if queue._index is not None:
+        parts = queue._index._parts
+        assert all(
+            one.number in parts.get(number, ()) for one in entries for number in unpack(UINT32, one.chunk.numbers)
+        )
     check_newest(queue._newest)
     assert len(queue._newest._keys) == sum(entry.strictness == _LATEST for entry in entries)
 
