@@ -19,7 +19,16 @@ from actors.broker.storage.waiting import wait_for_space
 from actors.broker.supervision.supervisor import RaySupervisor
 from cluster import connect
 from cluster.config import ClientPort, Config, Flow
-from cluster.connection_point.journal import Append, DeadLetter, Discard, SaveRetained, SaveSession
+from cluster.connection_point.journal import (
+    Append,
+    DeadLetter,
+    Discard,
+    EndSession,
+    RemoveBlock,
+    SaveBlock,
+    SaveRetained,
+    SaveSession,
+)
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, MATCHER, Peer, Tick
 from tests.support.brokers.shells import PATIENT, Sockets
 from tests.support.conversation import conversation
@@ -178,6 +187,22 @@ def test_a_backlog_that_is_delivered_frees_space_for_the_log(tmp_path):
         for n in range(50):
             store.write([Discard(1, n + 9), Append(1, n + 10, n + 10, bytes(2000))])
         assert len(store.read().sessions[0].segments) == 1
+
+
+@pytest.mark.parametrize("change", [RemoveBlock(1), SaveBlock(1, b"others")], ids=["own block", "mixed block"])
+def test_deleting_a_session_frees_the_space_of_its_messages(tmp_path, change):
+    with closing(opened(tmp_path)) as store:
+        store.write([SaveSession(1, b""), Append(1, 1, 1, b"reference"), SaveBlock(1, bytes(60_000))])
+    with closing(opened(tmp_path)) as store:
+        store.write([SaveSession(2, b"")])
+        [(free_pages,)] = store._database.execute("PRAGMA freelist_count")
+        store.write([SaveRetained("p", 1, 1, 0, None, True, bytes(4096 * free_pages))])
+        fill(store)
+        with pytest.raises(StoreError, match="full"):
+            store.write([later := SaveBlock(9, bytes(40_000))])
+        for write in (EndSession(1), change, later):
+            store.write([write])
+        assert store.read().blocks[-1] == later
 
 
 def test_retries_do_not_rotate_the_older_dead_letters_away(tmp_path, monkeypatch):
