@@ -23,6 +23,7 @@ from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.durable_lifecycle.expected_readers import ExpectedReaders
 from cluster.connection_point.durable_lifecycle.groups import GroupRelay
+from cluster.connection_point.durable_lifecycle.queue_budget import QueueBudget
 from cluster.connection_point.durable_lifecycle.retiring import SinkBarriers
 from cluster.connection_point.filters.filter_quota import FilterQuotas
 from cluster.connection_point.hand_back.holder import Holder
@@ -505,6 +506,7 @@ class Parts:
             retained=retained,
             rule_runner=rule_runner,
         )
+        self.queue_budget = QueueBudget(resident_sessions.usage, table, connections.loss_log)
         self.prompt_subscribers = PromptSubscribers(config, clock, table, run_tokens)
         self.notification_writer = NotificationWriter(
             prompt=self.prompt_subscribers,

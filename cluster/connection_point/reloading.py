@@ -43,6 +43,7 @@ class Reloading:
                 force_setattr(getattr(self._shared, section), name, getattr(getattr(config, section), name))
         parts.payloads.adopt_rules(payload_reader(config))
         parts.replays.sinks = config.sinks
+        parts.resident_sessions.usage.adjust()
         parts.rule_runner.budgets.set_limits(config.folding)
         parts.notification_intake.rule_keys = config.folding.keys
         for session in parts.table.sessions.values():

@@ -50,6 +50,8 @@ LIMIT_GAUGE = "limit_used_percent:"
 """The start of the keys under which a connection point reports the limits that it has nearly reached."""
 REFUSING_GAUGE = "limit_refusing:"
 """The same for those of them that have refused or dropped something within RECENT_S."""
+PAID_GAUGE = "limit_paid:"
+"""Followed by a shared limit's setting, `:` and a client id, how many messages the client has recently lost to it."""
 QUOTA_USED_GAUGE, QUOTA_LIMIT_GAUGE = "quota_used:", "quota_limit:"
 """Followed by `SETTING:SUBJECT`, the use and the size of a quota, such as that of one user."""
 WAIT_GAUGE = "waiting_ms"
@@ -146,6 +148,8 @@ class LimitUse(NamedTuple):
     percent: int
     is_refusing: bool = False
     """Whether the limit has recently refused, dropped or held back something."""
+    payers: tuple[tuple[str, int], ...] = ()
+    """The clients that have recently lost the most messages to a shared limit, each with their number."""
 
     @property
     def kind(self) -> tuple[str, bool]:
@@ -160,13 +164,19 @@ class LimitUse(NamedTuple):
     @property
     def gauges(self) -> dict[str, int]:
         name = f"{self.setting}:{self.subject}"
-        return {LIMIT_GAUGE + name: self.percent} | ({REFUSING_GAUGE + name: 1} if self.is_refusing else {})
+        paid = {f"{PAID_GAUGE}{self.setting}:{client_id}": count for client_id, count in self.payers}
+        return paid | {LIMIT_GAUGE + name: self.percent} | ({REFUSING_GAUGE + name: 1} if self.is_refusing else {})
 
     @property
     def text(self) -> str:
         state = "reached" if self.percent >= 100 else f"{self.percent} % used"
         name = self.setting if self.setting in _SYSTEM_ADVICE else f"the limit {self.setting}"
         return f"{name} is {state}" + (f" by {self.subject}" if self.subject else "")
+
+    @property
+    def losses_text(self) -> str:
+        losses = ", ".join(f"{OF_CLIENT}{client_id!r} has lost {count:,}" for client_id, count in self.payers)
+        return losses and f", and the largest queues drop messages: {losses}"
 
     @property
     def advice(self) -> str:
@@ -181,8 +191,10 @@ def limit_findings(status: Mapping[str, Any], *, are_faults: bool) -> list[Fault
             if key.startswith(LIMIT_GAUGE):
                 _, setting, subject = key.split(":", 2)
                 is_refusing = f"{REFUSING_GAUGE}{setting}:{subject}" in row["counters"]
-                if (use := LimitUse(setting, subject, percent, is_refusing)).is_fault == are_faults:
-                    text = f"{use.text} at {row['layer']} {row['slot']}"
+                paid = f"{PAID_GAUGE}{setting}:"
+                payers = [(name.removeprefix(paid), n) for name, n in row["counters"].items() if name.startswith(paid)]
+                if (use := LimitUse(setting, subject, percent, is_refusing, tuple(payers))).is_fault == are_faults:
+                    text = f"{use.text} at {row['layer']} {row['slot']}{use.losses_text}"
                     findings.append(Fault("broker", setting, "problem", text, use.advice))
     return findings
 

@@ -24,7 +24,7 @@ Each file uses only those above it:
     formats            their stored forms
     batches            notifications in a frame
     message_store      holds and stores each message once, for all sessions
-    usage              what the sessions hold of their shared limit
+    usage              the limit that the sessions share
     entry_ranges       notifications as ranges of consecutive positions
     queue              the unsettled notifications, and the settled positions
     delivery_progress  the send order, the notifications in flight, and delivery counts

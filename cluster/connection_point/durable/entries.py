@@ -89,6 +89,10 @@ class Entries(msgspec.Struct, gc=False):
     def copied(cls, notifications: Sequence[OwedNotification]) -> Entries:
         return cls.of([one.message for one in notifications], [one.envelope for one in notifications])
 
+    def cost(self) -> int:
+        """Return what these queued notifications take of the shared limit: each message is divided by its holders."""
+        return self.envelope_bytes + sum([message.size // message.holders for message in self.messages])
+
 
 class OwedNotification(msgspec.Struct, frozen=True, gc=False):
     """A view of the unacknowledged notification at one position. A queue creates it when it is asked."""

@@ -17,6 +17,7 @@ from cluster.helpers.empty import NO_LIST
 
 RANGE_MAX = 1024
 """The most notifications in one range, which bounds the time to remove its first one or to split it."""
+COST_SAMPLES = 16
 
 _first = attrgetter("first")
 
@@ -33,6 +34,13 @@ class _Range(msgspec.Struct, gc=False):
 
     def part(self, begin: int, end: int) -> Entries:
         return Entries.of(self.messages[begin:end], self.envelopes[begin:end])
+
+    def cost(self) -> int:
+        step = len(self.messages) // COST_SAMPLES | 1  # odd, because two kinds of message often alternate
+        sample = Entries.of(self.messages[::step], self.envelopes[::step])
+        if step > 1 and not 3 * self.size <= 4 * step * sample.size <= 5 * self.size:  # a few large messages dominate
+            sample = self.part(0, len(self.messages))
+        return sample.cost() * self.size // sample.size
 
     def oldest_first(self) -> Iterator[OwedNotification]:
         return map(OwedNotification, count(self.first), self.messages, self.envelopes)
@@ -99,6 +107,10 @@ class EntryRanges:
             return None
         found = ranges[bisect(ranges, position, key=_first) - 1 if len(ranges) > 1 else 0]
         return found if 0 <= position - found.first < len(found.messages) else None
+
+    def cost(self) -> int:
+        """Estimate `Entries.cost` for all notifications, from a sample of each range."""
+        return sum(map(_Range.cost, self._ranges))
 
     def fit(self, first: int, last: int, most: int, most_bytes: int) -> bool:
         """Return whether the notifications from position `first` to `last` are within both limits."""

@@ -50,7 +50,6 @@ def arrive(
 
 def freeze(session: DurableSession) -> None:
     """Save a session whose residence has become CUTTING. It stops accepting notifications once that is on disk."""
-    session.usage.carry(session.usage.bytes)  # exempts the whole queue from the limits
     session.resume_all()
     session.save()
 
@@ -120,5 +119,6 @@ def take_over(
         if len(remaining) < len(numbers):
             session.settlement.narrow(entry, columns.pack(columns.UINT32, remaining))
     session.settlement.narrow_all(session.redelivered_for)
-    session.usage.carry(session.usage.bytes)  # exempts the whole queue from the limits
+    if entries:
+        session.usage.shared.keep_all()
     session.save()

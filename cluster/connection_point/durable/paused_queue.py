@@ -86,16 +86,24 @@ class PausedQueue:
         """
         config = self._config
         while self.entries and (
-            len(self.entries) + messages > config.queue_messages
-            or self.bytes + size > config.queue_bytes
-            or not self._usage.fits(0, config.total_bytes)
+            len(self.entries) + messages > config.queue_messages or self.bytes + size > config.queue_bytes
         ):
-            if self._usage.bytes <= self._usage.carried:  # all of it is exempt after a migration (`SessionUsage`)
-                return
-            if self._closed:
-                self._drop_closed()
-                continue
+            self._drop_oldest(on_dropped)
+
+    def shrink(self, size: int, on_dropped: Callable[[OwedNotification], None]) -> None:
+        """Drop the oldest notifications, at least `size` bytes of them."""
+        left = max(self.bytes - size, 0)
+        while self.bytes > left:
+            self._drop_oldest(on_dropped)
+
+    def _drop_oldest(self, on_dropped: Callable[[OwedNotification], None]) -> None:
+        if self._closed:  # their notifications go first, because they are no loss
+            self._drop_closed()
+        else:
             on_dropped(self._remove(next(iter(self.entries))))
+
+    def cost(self) -> int:
+        return Entries.copied(list(self.entries.values())).cost() if self.entries else 0
 
     def take_out(self, numbers: Iterable[int]) -> list[tuple[OwedNotification, bytes]]:
         """Resume these paused subscriptions, and remove and return the notifications stored for them.

@@ -29,13 +29,13 @@ class _UnsavedSegment(msgspec.Struct, gc=False):
 
 class UnsettledQueue:
     __slots__ = (
-        "_config", "_number", "_unsaved", "_usage", "bytes", "discarded", "entries", "has_removed", "next", "settled",
-        "stored", "unstored",
+        "_config", "_number", "_unsaved", "bytes", "discarded", "entries", "has_removed", "next", "settled",
+        "stored", "unstored", "usage",
     )  # fmt: skip
 
     def __init__(self, number: int, usage: SessionUsage, config: Durable) -> None:
         self._number = number
-        self._usage = usage
+        self.usage = usage
         self._config = config
         self.entries = EntryRanges()
         self.bytes = 0
@@ -75,7 +75,7 @@ class UnsettledQueue:
         """Add notifications from position `first` on, and schedule them for writing unless they are `stored`."""
         self.entries.add(first, entries)
         self.bytes += entries.size
-        self._usage.hold(entries)
+        self.usage.hold(entries)
         if stored:
             return
         last = first + len(entries.messages) - 1
@@ -104,7 +104,7 @@ class UnsettledQueue:
         for start, entries in self.entries.remove(first, last):
             positions = range(start, start + len(entries.messages))
             self.bytes -= entries.size
-            self._usage.release(entries)
+            self.usage.release(entries)
             self.settled.add_range(start, positions.stop - 1)
             self.has_removed = True
             removed.append(positions)
@@ -116,8 +116,8 @@ class UnsettledQueue:
         after = Entries.of(before.messages, [entry.envelope.narrowed(numbers)])
         self.entries.relabel(entry.position, after.envelopes[0])
         self.bytes += after.size - before.size
-        self._usage.hold(after)
-        self._usage.release(before)
+        self.usage.hold(after)
+        self.usage.release(before)
 
     def end(self) -> None:
         """Release all notifications, because the session has ended."""
@@ -128,22 +128,16 @@ class UnsettledQueue:
 
     @property
     def is_over_quota(self) -> bool:
-        """Whether the session's quota, or the limit for all sessions together, is exceeded."""
-        config = self._config
-        return self._usage.bytes > self._usage.carried and (
-            self.entries.count > config.queue_messages
-            or self.bytes > config.queue_bytes
-            or not self._usage.fits(0, config.total_bytes)
-        )
+        return self.entries.count > self._config.queue_messages or self.bytes > self._config.queue_bytes
 
     @property
     def half_empty(self) -> bool:
-        """Whether the session uses less than half its quota, and the limit for all sessions is not reached."""
+        """Whether the session uses less than half its quota, and would not pay for more at the shared limit."""
         config = self._config
         return (
             2 * self.entries.count < config.queue_messages
             and 2 * self.bytes < config.queue_bytes
-            and self._usage.fits(1, config.total_bytes)
+            and not (self.entries.count and self.usage.is_large)
         )
 
     @property

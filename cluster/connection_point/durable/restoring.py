@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from cluster.config import Durable, Flow
 from cluster.connection_point.durable.entries import HeldMessage, OwedNotification
 from cluster.connection_point.durable.formats import references_in
-from cluster.connection_point.durable.session import CARRIED, DurableSession
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
 from cluster.connection_point.durable.usage import SharedUsage
 from cluster.connection_point.journal import ASIDE, Journal, Recovered, SavedSession
@@ -29,6 +29,7 @@ def restore_sessions(
         _restore_progress(session, saved, state)
         sessions.append(session)
     usage.messages.collect_orphans()
+    usage.keep_all()
     return sessions
 
 
@@ -97,8 +98,6 @@ def _restore_progress(session: DurableSession, saved: SavedSession, state: Saved
     queue, progress = session.queue, session.progress
     if saved.deliveries:
         counts = decode_deliveries(saved.deliveries)
-        session.usage.saved_carried = counts.get(CARRIED, 0)  # not a count, but stored among them
-        session.usage.carry(session.usage.saved_carried)
         progress.deliveries = {position: count for position, count in counts.items() if position in queue.entries}
     if state.retries:
         progress.retries = {position: retry for position, retry in state.retries.items() if position in queue.entries}

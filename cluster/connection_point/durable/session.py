@@ -45,11 +45,7 @@ from cluster.wire.columns import Column
 from cluster.wire.frames import Dropped
 from cluster.wire.mqtt_state import MqttState
 
-CARRIED = 0
-"""The key of `SessionUsage.carried` in the stored delivery counts. It is no position, so older releases ignore it."""
-
-
-_NONE_PAUSED = PausedQueue(0, SessionUsage(SharedUsage(MessageStore(Journal())), ""), Durable())
+_NONE_PAUSED = PausedQueue(0, SessionUsage(SharedUsage(MessageStore(Journal()), Durable()), 0), Durable())
 """The paused queue of all sessions that have never set a subscription aside. It stays empty."""
 
 
@@ -70,7 +66,7 @@ class DurableSession(SessionQueue):
 
     Args:
         number: Identifies the session at this connection point. It is never reused.
-        usage: The byte count that all durable sessions of the connection point share.
+        usage: The limit that all durable sessions of the connection point share.
         frame_bytes: The maximum size of a Notify frame.
     """
 
@@ -93,7 +89,7 @@ class DurableSession(SessionQueue):
         self.client_id = client_id
         self.identity = ""
         """The `Permission.identity` of the session's user."""
-        self.usage = SessionUsage(usage, client_id)
+        self.usage = SessionUsage(usage, number)
         self.takes_originals = False
         """The `Hello.takes_originals` of the latest login, which also applies while the client is away."""
         self.receives: str | None = None
@@ -180,6 +176,8 @@ class DurableSession(SessionQueue):
             self._is_outdated = True
         self.journal.changed(self)
         self.trim()
+        if self.usage.shared.shortage is not None and positions and self.usage.holds_publishers() and self.keeps_up:
+            return Position(positions[-1])  # whatever its policy, because the shared limit drops none of them
         return Position(self.settlement.last_blocking(positions, entries.envelopes))
 
     def space(self, number: int) -> int:
@@ -199,27 +197,26 @@ class DurableSession(SessionQueue):
         return min(queue.space_to_half, (flow.queue_messages + 1) // 2 - unsent)
 
     def trim(self) -> None:
-        """Drop the notifications that exceed the quota."""
-        if self._is_carrying():
-            self.usage.carry(self.usage.bytes)
-        if self.unread is not None:
+        """Drop the notifications that exceed the session's quota."""
+        if self.unread is not None and not self._is_spared_for_move:
             self.unread.trim()
-        # Prompt clients may exceed the limit for all sessions by half, because absent ones can have used it up.
-        total = self._config.total_bytes
-        if not (self.is_prompt and self.is_connected and self.usage.fits(-total // 2, total)):
+        if self.queue.is_over_quota and not (self.is_prompt and self.is_connected) and not self._is_spared_for_move:
             self.settlement.trim()
 
-    def _is_carrying(self) -> bool:
-        """Return whether new notifications are exempt from the limits because of a migration."""
-        config, usage = self._config, self.usage
-        if not self.residence.is_home and self.residence.is_in_transit:  # the first test is faster
-            return usage.bytes <= 2 * config.queue_bytes  # bounds a migration that is stuck
-        is_offline_after_move = self.marks is not None and not self.is_connected
-        if not usage.carried and not is_offline_after_move:
-            return False
-        # Until they have caught up, migrated sessions share a budget of their own, as they did before the move.
-        is_within_quota = self.unsettled <= config.queue_messages and usage.bytes <= config.queue_bytes
-        return is_within_quota and usage.can_carry_all(config.total_bytes)
+    @property
+    def _is_spared_for_move(self) -> bool:
+        """Whether the quota is suspended because the session is moving. The size bounds a move that is stuck."""
+        return self.residence.is_in_transit and self.held_bytes <= 2 * self._config.queue_bytes
+
+    @property
+    def is_reader_away(self) -> bool:
+        return self.settlement.reader is Reader.AWAY
+
+    @property
+    def keeps_up(self) -> bool:
+        """Whether the client is connected, and is prompt or has no more unsent than a queue in memory holds."""
+        flow, (count, size) = self.progress.flow, self.unsent()
+        return self.is_connected and (self.is_prompt or (count <= flow.queue_messages and size <= flow.queue_bytes))
 
     def set_may_block(self, may_block: bool) -> None:
         self.may_block = self.settlement.may_block = may_block
@@ -235,13 +232,25 @@ class DurableSession(SessionQueue):
         """Return whether the unsent notifications up to `position` are within the limit at which publishers wait."""
         if not self.may_block:
             return True
+        if self.usage.shared.shortage is not None and position and self._waits_for_shared_limit(position):
+            return False
         if (reader := self.settlement.reader) is not Reader.CONNECTED:
-            return reader is Reader.AWAY or not position or not self.queue.is_over_quota
+            return reader is Reader.AWAY or not position or not self.queue.is_over_quota or self._is_spared_for_move
         flow = self.progress.flow
         is_short = self.queue.entries.count < flow.queue_messages and self.queue.bytes <= flow.queue_bytes
         if is_short or (head := self.progress.next_to_send()) is None:
             return True
         return self.queue.entries.fit(head.position, position, flow.queue_messages, flow.queue_bytes)
+
+    def _waits_for_shared_limit(self, position: Position) -> bool:
+        if self.is_reader_away or self.residence.is_in_transit or not self.usage.holds_publishers():
+            return False
+        # A client may acknowledge only after its own publication is acknowledged. So waiting for what it has been sent
+        # could deadlock two clients that answer each other, and is the last resort.
+        if self.usage.shared.is_far_over:
+            return position > self.upto
+        head = self.progress.next_to_send() if self.is_connected else self.queue.entries.oldest
+        return head is not None and head.position <= position
 
     def take_drops(self) -> list[Dropped]:
         """Return the Dropped frames for the notifications removed since the last call."""
@@ -322,7 +331,8 @@ class DurableSession(SessionQueue):
         assert not wanted & self.reservations.serving.keys(), "a subscription with a reservation cannot be paused"
         moved = self.enable_pausing().set_aside(wanted, kept) if wanted or self.paused.numbers else 0
         self.save()
-        self.trim()
+        if moved:
+            self.trim()
         return moved
 
     def enable_pausing(self) -> UnreadSubscriptions:
@@ -333,7 +343,7 @@ class DurableSession(SessionQueue):
 
     def resume_all(self) -> None:
         """Resume all paused subscriptions and requeue their notifications, dropping the oldest beyond the quota."""
-        if self.unread is not None:
+        if self.unread is not None and not self._is_spared_for_move:
             self.unread.trim_for_merge()
         self.set_aside(())
 
@@ -398,7 +408,7 @@ class DurableSession(SessionQueue):
         self.detached_ms = now_ms
         self.settlement.detach(is_expected=is_expected)
         self.settlement.narrow_all(self.redelivered_for)
-        self.settlement.trim()
+        self.trim()
         if self.queue.entries or self.mqtt is None or self.awaits_return or self.journal.has_deferred(self):
             self.save()
         else:  # the stored window only flags queued notifications after a crash, so the first one can correct it
@@ -477,18 +487,10 @@ class DurableSession(SessionQueue):
             # Exchanges end without a call of `save`, so a state that has any is outdated from the start.
             self._is_outdated, self._saved_next = has_exchanges, queue.next
             writes.append(SaveSession(self.number, msgspec.msgpack.encode(self.state(upto))))
-        if self.progress.has_unsaved_counts or self.usage.carried or self.usage.saved_carried:
-            writes += self._gather_counts()
+        if self.progress.has_unsaved_counts:
+            self.progress.has_unsaved_counts = False
+            writes.append(SaveDeliveries(self.number, msgspec.msgpack.encode(self.progress.deliveries)))
         return writes, _Receipt(queue.next - 1, self.progress.gather(), out_of_order, list(self.reservations.closed))
-
-    def _gather_counts(self) -> list[Write]:
-        usage = self.usage
-        usage.carried = min(usage.carried, usage.bytes)  # the exemption shrinks as the client catches up
-        if not self.progress.has_unsaved_counts and usage.carried == usage.saved_carried:
-            return []
-        self.progress.has_unsaved_counts, usage.saved_carried = False, usage.carried
-        counts = self.progress.deliveries | ({CARRIED: usage.carried} if usage.carried else {})
-        return [SaveDeliveries(self.number, msgspec.msgpack.encode(counts))]
 
     def state(self, upto: int) -> SavedState:
         queue, reservations, residence = self.queue, self.reservations, self.residence

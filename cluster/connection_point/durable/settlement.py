@@ -192,6 +192,7 @@ class Settlement:
         is_expected = is_expected and any(map(self._is_blocking, self._subscriptions.values()))
         self.reader = Reader.EXPECTED if is_expected else Reader.AWAY
         self._droppable, self._searched_upto = NO_DEQUE, 0
+        self._queue.usage.reader_changed()
 
     def give_up_reader(self) -> None:
         self.await_reader(is_expected=False)
@@ -242,28 +243,47 @@ class Settlement:
 
     def trim(self) -> None:
         """Drop the oldest droppable notifications until the session is within its quota."""
+        if self._queue.is_over_quota:
+            self._drop_while(lambda: self._queue.is_over_quota)
+
+    def shrink(self, size: int) -> None:
+        """Drop the oldest droppable notifications, at least `size` bytes of them if there are as many."""
         queue = self._queue
-        if not queue.is_over_quota:
+        left = queue.bytes - size
+        if self.reader is not Reader.AWAY:
+            self._drop_while(lambda: queue.bytes > left)
             return
+        # One large message can displace thousands of readings, so they are removed as one range.
+        last = 0
+        for entry in queue.entries.values():
+            self._losses.record_loss(entry, QUOTA, sent=self._progress.may_be_at_client(last := entry.position))
+            if (size := size - entry.size) <= 0:
+                break
+        for positions in queue.remove(0, last):
+            self._progress.release(positions)
+        self.changed()
+
+    def _drop_while(self, is_too_long: Callable[[], bool]) -> None:
+        queue = self._queue
         if self.reader is Reader.AWAY:
-            while queue.is_over_quota and (oldest := queue.entries.oldest) is not None:
+            while is_too_long() and (oldest := queue.entries.oldest) is not None:
                 self._drop(oldest, QUOTA)
             return
         if self.reader is Reader.EXPECTED:
-            self._trim_after(0)
+            self._trim_after(0, is_too_long)
             return
         ready = self._progress.ready  # excludes what is in flight
         spared = self._progress.spared
-        while len(ready) > spared + bool(spared) and queue.is_over_quota:  # sparing must not cost the newest
+        while len(ready) > spared + bool(spared) and is_too_long():  # sparing must not cost the newest
             entry = queue.entries.get(ready[spared])
             if entry is not None:
                 if self.blocks(entry.numbers):
-                    self._trim_after(entry.position)
+                    self._trim_after(entry.position, is_too_long)
                     return
                 self._drop(entry, QUOTA)
             del ready[spared]
 
-    def _trim_after(self, position: int) -> None:
+    def _trim_after(self, position: int, is_too_long: Callable[[], bool]) -> None:
         """Drop unprotected notifications behind a blocking one. No publisher waits for them, so they would pile up."""
         queue, entries = self._queue, self._queue.entries
         if all(map(self._is_blocking, self._subscriptions.values())):
@@ -273,7 +293,7 @@ class Settlement:
         self._droppable = self._droppable or deque()
         self._droppable += reversed([one for one in new if not self.blocks(entries[one].numbers)])
         self._searched_upto = queue.next - 1
-        while self._droppable and queue.is_over_quota:
+        while self._droppable and is_too_long():
             entry = entries.get(oldest := self._droppable.popleft())
             is_unsent = oldest > position and oldest not in self._progress.flight
             if entry is not None and is_unsent and not self.blocks(entry.numbers):

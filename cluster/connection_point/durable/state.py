@@ -73,4 +73,4 @@ class SavedState(msgspec.Struct, array_like=True):
 
 decode_state = msgspec.msgpack.Decoder(SavedState).decode
 decode_deliveries = msgspec.msgpack.Decoder(dict[int, int]).decode
-"""Decodes {queue position: delivery count}. On disk, the key `session.CARRIED` holds `SessionUsage.carried` bytes."""
+"""Decodes {queue position: delivery count}. Stored counts can have the key 0, which is no position and is ignored."""

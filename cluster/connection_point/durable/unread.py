@@ -65,6 +65,9 @@ class UnreadSubscriptions:
     def trim(self) -> None:
         self._paused.trim(0, 0, self._lose)  # while paused, they have the whole quota to themselves
 
+    def shrink(self, size: int) -> None:
+        self._paused.shrink(size, self._lose)
+
     def _lose(self, entry: OwedNotification) -> None:
         self._losses.record_loss(entry, QUOTA, sent=False)
         self._settlement.changed()

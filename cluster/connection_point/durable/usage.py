@@ -1,85 +1,108 @@
-"""Counts what durable sessions hold, against the limit that they share."""
+"""The limit that a connection point's durable queues share, and what each session holds of it.
 
-from collections import Counter
+`durable_lifecycle/queue_budget.py` enforces the limit. Until it is reached, only the message store counts bytes.
+"""
 
+from collections import defaultdict
+from dataclasses import dataclass, field
+
+from cluster.config import Durable
 from cluster.connection_point.durable.entries import Entries
 from cluster.connection_point.durable.message_store import MessageStore
-from cluster.quota import may_take
-from cluster.users.names import sharer_of
-from cluster.wire.results import PUBLISHER_PREFIX
+from cluster.quota import Holdings, with_reserve
+
+LOWERING_BYTES = 16 << 20
+"""How much the queues give up per second after the setting was lowered. All at once would stall the process."""
+
+
+@dataclass(slots=True)
+class Shortage:
+    """What is known about the queues while they are at their limit."""
+
+    holdings: Holdings = field(default_factory=Holdings)
+    """What each queue costs, by its session's number. A paused queue has the negative number."""
+    changed: defaultdict[int, int] = field(default_factory=lambda: defaultdict(int))
+    """The sessions whose `holdings` may be outdated, each with the bytes that it has taken and released since."""
+    is_exhausted: bool = False
+    """Whether the limit is exceeded and no queue can pay by dropping, so that the large ones' publishers wait."""
+    waiting: set[int] = field(default_factory=set)
+    """The sessions that may be holding publishers for that reason."""
 
 
 class SharedUsage:
-    """The total size of the notifications that all durable sessions of a connection point hold."""
+    """The limit on the bytes in a connection point's message store."""
 
-    def __init__(self, messages: MessageStore) -> None:
+    def __init__(self, messages: MessageStore, config: Durable) -> None:
         self.messages = messages
-        # the bytes of each holder of a fair share, usually a user (`sharer_of`)
-        self.by_sharer: Counter[str] = Counter()
-        self.carried = 0
-        """The bytes that are exempt from the limits because of a migration. `by_sharer` excludes them."""
+        self.limit = config.total_bytes
+        """`durable.total_bytes`, or more after `keep_all` and while a lower setting takes effect."""
+        self.shortage: Shortage | None = None
+        """None unless the limit has been reached recently."""
+        self._config = config
+        self._extended_from = 0  # the setting that `keep_all` has extended; 0 if it has not
 
-    def counted(self, limit: int) -> int:
-        """Return the bytes that count against `limit`. The exemption is capped, or each move would add a budget."""
-        return max(self.messages.bytes - min(self.carried, limit), 0)
+    @property
+    def is_far_over(self) -> bool:
+        return self.messages.bytes > with_reserve(self.limit)
+
+    def keep_all(self) -> None:
+        """Extend the limit if a move or a start has brought more, until the queues are within the setting again.
+
+        The limit doubles, so that the next publications evict nothing either. Further moves do not double it again.
+        """
+        setting = self._config.total_bytes
+        if self.messages.bytes > setting:
+            self._extended_from = setting
+            self.limit = max(self.limit, 2 * setting, self.messages.bytes)
+
+    def adjust(self) -> None:
+        """Let the limit follow the setting. Call every second, and after a reload."""
+        setting, used = self._config.total_bytes, self.messages.bytes
+        if used <= setting or setting < self._extended_from:
+            self._extended_from = 0
+        if self._extended_from:
+            self.limit = max(self.limit, setting)
+        else:
+            self.limit = max(min(self.limit, used) - LOWERING_BYTES, setting)
 
 
 class SessionUsage:
-    """One session's part of the `SharedUsage`.
+    """One session's part of the `SharedUsage`."""
 
-    A session that moves here may find the shared limit used up. So that it evicts nothing from any queue, the bytes
-    that it has *carried* here are exempt. With `bytes` 100 and `carried` 70, the session adds 70 to
-    `SharedUsage.carried`, and only 30 to its user's share.
-    """
+    __slots__ = ("_number", "is_owned", "messages", "shared")
 
-    __slots__ = ("_sharer", "_usage", "bytes", "carried", "is_owned", "messages", "saved_carried")
-
-    def __init__(self, usage: SharedUsage, client_id: str) -> None:
-        self._usage = usage
-        self.messages = usage.messages
-        self._sharer = sharer_of(client_id)
+    def __init__(self, shared: SharedUsage, number: int) -> None:
+        self.shared = shared
+        self.messages = shared.messages
+        self._number = number
         self.is_owned = False  # whether the session has ever belonged to a user
-        self.bytes = 0  # all bytes of the session, including the carried ones
-        self.carried = 0
-        """The session drops nothing while it holds at most this many bytes."""
-        self.saved_carried = 0
-        """The value of `carried` that was last passed to the journal."""
-
-    def carry(self, size: int) -> None:
-        """Set how many of the session's bytes are exempt from the limits."""
-        total = self.bytes
-        self._add(-total)  # take the session out of the shared counts, and add it again with the new exemption
-        self.carried = min(size, total)
-        self._add(total)
-
-    def can_carry_all(self, limit: int) -> bool:
-        """Return whether the carried bytes of all sessions would be within `limit` with all of this session's."""
-        return self._usage.carried + self.bytes - self.carried <= limit
 
     def hold(self, entries: Entries) -> None:
         """Count notifications that one of the session's queues has taken."""
         self.messages.hold(entries)
-        self._add(entries.size)
+        if (shortage := self.shared.shortage) is not None:
+            shortage.changed[self._number] += entries.size
 
     def release(self, entries: Entries) -> None:
         self.messages.release(entries)
-        self._add(-entries.size)
+        if (shortage := self.shared.shortage) is not None:
+            shortage.changed[self._number] += entries.size
 
-    def _add(self, size: int) -> None:
-        self.bytes += size
-        if self.carried:
-            exempt = min(self.bytes, self.carried) - min(self.bytes - size, self.carried)  # after minus before
-            self._usage.carried += exempt
-            size -= exempt
-        by_sharer = self._usage.by_sharer
-        if total := by_sharer.pop(self._sharer, 0) + size:  # a Counter's `del` and missing keys run in Python
-            by_sharer[self._sharer] = total
+    def reader_changed(self) -> None:
+        """Have the session ranked again, because its reader decides how it pays."""
+        if (shortage := self.shared.shortage) is not None:
+            shortage.changed.setdefault(self._number, 0)
 
-    def fits(self, size: int, limit: int) -> bool:
-        """Return whether `size` more bytes are within the limit for all sessions, or the user's part of its reserve."""
-        usage, sharer = self._usage, self._sharer
-        used = usage.counted(limit)
-        if used + size <= limit:
-            return True
-        has_share = self.is_owned or sharer.startswith(PUBLISHER_PREFIX)  # a user, or the cluster's own rules
-        return has_share and may_take(sharer, size, limit=limit, used=used, held=usage.by_sharer[sharer])
+    @property
+    def is_large(self) -> bool:
+        """Whether the limit is reached, and the session's queue is among those that pay for more."""
+        shortage = self.shared.shortage
+        return shortage is not None and shortage.holdings.is_large(self._number, self.shared.limit)
+
+    def holds_publishers(self) -> bool:
+        """Return whether the queue pays by making its publishers wait. If so, it is flushed when that may end."""
+        shortage = self.shared.shortage
+        if shortage is None or not shortage.is_exhausted or not self.is_large:
+            return False
+        shortage.waiting.add(self._number)
+        return True

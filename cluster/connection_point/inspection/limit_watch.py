@@ -7,6 +7,7 @@ The fullest quotas are reported as well, for the coordinator's check before a mo
 """
 
 from collections.abc import Callable, Iterator
+from heapq import nlargest
 from operator import attrgetter
 
 from cluster.conditions.parts import part_of
@@ -28,6 +29,7 @@ from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
 LOG_AGAIN_MS = 3_600_000
 MEMORY_EVERY_MS = 10_000  # a measurement can take a millisecond
 USERS_PER_CHECK, QUOTAS_REPORTED = 200, 32
+PAYERS_KEPT, PAYERS_NAMED = 100, 3
 
 
 class LimitWatch:
@@ -43,6 +45,8 @@ class LimitWatch:
         """Each count of refusals at the last check."""
         self._refused_ms: dict[tuple[str, str], int] = {}
         """When each limit last refused something, by setting and subject, if that was within RECENT_S."""
+        self._payers: dict[str, tuple[int, int]] = {}
+        """The clients that have recently lost the most to `durable.total_bytes`: when they last did, and how many."""
         self._unchecked_users: list[str] = []
         """The users whose quotas the current pass has yet to check, last first."""
         self._reported_users: list[str] = []  # the users in the last report, who are checked every time
@@ -55,7 +59,7 @@ class LimitWatch:
         now_ms = self._parts.clock.now_ms
         self._refused_ms = {key: at_ms for key, at_ms in self._refused_ms.items() if now_ms - at_ms < 1000 * RECENT_S}
         has_dropped = self._has_risen("dropped", self._parts.counters["dropped_quota"])
-        uses = [*self._shared_limits(has_dropped), *self._queues(has_dropped), *self._rules()]
+        uses = [*self._shared_limits(), *self._queues(has_dropped), *self._rules()]
         users = self._users_to_check()
         self.gauges = {
             "limit_used_percent": max([use.percent for use in uses if use.setting != MEMORY]),
@@ -124,7 +128,7 @@ class LimitWatch:
             self._refused_ms[setting, subject] = self._parts.clock.now_ms
         return LimitUse(setting, subject, int(100 * fill), (setting, subject) in self._refused_ms)
 
-    def _shared_limits(self, has_dropped: bool) -> Iterator[LimitUse]:
+    def _shared_limits(self) -> Iterator[LimitUse]:
         """Yield the use of each limit that all sessions share. A *fill* is the used fraction of a limit."""
         parts, durable = self._parts, self._config.durable
         connections, sessions, budgets = parts.connections, parts.resident_sessions, parts.rule_runner.budgets
@@ -135,15 +139,30 @@ class LimitWatch:
         limit, setting = durable.session_limit
         if limit:  # 0 turns durable sessions off
             yield self._note(setting, len(sessions) / limit, has_refused=self._has_risen("sessions", sessions.refused))
-        # Queues that may not drop exceed their limit instead, and hold back the publishers.
-        fill = max(sessions.usage.counted(durable.total_bytes), sessions.usage.carried) / durable.total_bytes
-        yield self._note("durable.total_bytes", fill, has_refused=has_dropped or fill > 1)
+        yield self._queue_budget()
         budgets.adjust()
         yield self._note("folding.bytes", budgets.fill, has_refused=budgets.rows.has_refused)
         budgets.rows.has_refused = False
         has_refused = self._has_risen("valid", parts.retained.store.refused)
         for setting, fill, subject in parts.retained.store.fills():
             yield self._note(setting, fill, subject, has_refused=has_refused)
+
+    def _queue_budget(self) -> LimitUse:
+        budget, now_ms = self._parts.queue_budget, self._parts.clock.now_ms
+        # Queues that may not drop exceed the limit instead, and hold back their publishers.
+        is_exhausted = budget.usage.shortage is not None and budget.usage.shortage.is_exhausted
+        fill = budget.usage.messages.bytes / self._config.durable.total_bytes
+        use = self._note("durable.total_bytes", fill, has_refused=bool(budget.paid) or is_exhausted)
+        for client_id, count in budget.paid.items():
+            self._payers[client_id] = now_ms, count + self._payers.get(client_id, (0, 0))[1]
+        budget.paid.clear()
+        recent = [one for one in self._payers.items() if now_ms - one[1][0] < 1000 * RECENT_S]
+        self._payers = dict(nlargest(PAYERS_KEPT, recent, key=lambda one: one[1][1]))
+        if not self._payers or use.percent < NEAR_PERCENT:
+            return use
+        payers = tuple((client_id, count) for client_id, (_, count) in self._payers.items())
+        # The drops leave the queues just below the limit.
+        return use._replace(percent=max(use.percent, 100), payers=payers[:PAYERS_NAMED])
 
     def _queues(self, has_dropped: bool) -> Iterator[LimitUse]:
         limits, sessions, self.queues = self._config.durable, self.queues, {}

@@ -27,7 +27,7 @@ class ResidentSessions:
         self.journal = Journal()
         """The journal for all disk writes of the connection point."""
         self.messages = MessageStore(self.journal)
-        self.usage = SharedUsage(self.messages)
+        self.usage = SharedUsage(self.messages, config.durable)
         self.refused = 0
         """How many logins were refused for lack of space for a session."""
         self.partitions: dict[str, DurableSession] = {}

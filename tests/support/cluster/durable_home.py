@@ -41,7 +41,7 @@ class Home:
         self.flow = flow or Flow()
         self.disk = SessionDisk()
         self.journal = Journal()
-        self.room = SharedUsage(MessageStore(self.journal))
+        self.room = SharedUsage(MessageStore(self.journal), self.config)
         self.session = self._fresh()
         self.session.save_subscription(0, HeldSubscription("a > 1", parse_policy(policy), b"normal"))
         self.journal.changed(self.session)
@@ -70,7 +70,7 @@ class Home:
     def crash(self) -> None:
         self.disk.crash()
         self.journal = Journal()
-        self.room = SharedUsage(MessageStore(self.journal))
+        self.room = SharedUsage(MessageStore(self.journal), self.config)
         (self.session,) = restore_sessions(self.disk.read(), self.journal, self.room, self.config, self.flow, 4096)
 
     def attach(self, window: int = 10) -> None:

@@ -111,7 +111,10 @@ def test_the_fast_encoder_changes_nothing_that_a_persistent_session_gets(monkeyp
 def stored_queues(fleet):
     """Return the positions and notifications that a restart would find, and the exchanges that it cannot derive."""
     found, config, journal = [], Config(), Journal()
-    recovered, usage = fleet.assembly.session_disks[fleet.peer].read(), SharedUsage(MessageStore(journal))
+    recovered, usage = (
+        fleet.assembly.session_disks[fleet.peer].read(),
+        SharedUsage(MessageStore(journal), config.durable),
+    )
     for session in restore_sessions(recovered, journal, usage, config.durable, config.flow, 1 << 20):
         session.mqtt.list_range()
         for packet_id, one in list(session.mqtt.sent.items()):

@@ -46,7 +46,7 @@ def test_a_lower_limit_is_also_the_default():
     ],
 )
 def test_a_session_that_was_stored_with_the_former_default_gets_todays(fields, stored_s, mqtt, config, expected_s):
-    surroundings = Journal(), SharedUsage(MessageStore(Journal())), config, Config().flow, 1 << 20
+    surroundings = Journal(), SharedUsage(MessageStore(Journal()), config), config, Config().flow, 1 << 20
     session = DurableSession(1, "lab", *surroundings)
     session.expires_s, session.mqtt = stored_s, mqtt
     state = msgspec.msgpack.encode(msgspec.structs.astuple(session.state(0))[:fields])

@@ -54,7 +54,7 @@ async def test_nothing_is_dropped_on_arrival_or_by_later_publications_or_a_resta
             async with durable(local, name) as client:
                 assert [n for n, _ in await take(await client.take_up(0), 14)] == list(range(14))
         usage = machine_of(local, HOME).parts.resident_sessions.usage
-        await until(lambda: 0 < usage.messages.bytes // 2 == usage.carried < 11_000)  # the last are unacknowledged
+        await until(lambda: usage.limit == CONFIG.durable.total_bytes)
 
 
 @conversation
