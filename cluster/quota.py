@@ -11,12 +11,14 @@ largest user goes first, and its holders in the order of their `Standing`.
 refused. Anybody may use a pool up to its limit, because a whole fleet may log in as one user. Beyond the limit lies a
 reserve of another quarter. A user may draw on it until they hold half of the capacity, reserve included, that the other
 users do not hold. If one user has filled the pool, a second one therefore gets an eighth, a third one a sixteenth, and
-so on. Equal shares would need the number of users, and would leave most of the pool unused.
+so on. Equal shares would need the number of users, and would leave most of the pool unused. Clients draw on the first
+half of the reserve by the same rule, whoever their user is, so that a runaway device does not lock out its own fleet.
 """
 
 from collections import Counter, defaultdict
 from enum import Enum, auto
 from heapq import heapify, heappop, heappush
+from math import inf
 from typing import NamedTuple
 
 OFFLINE_WEIGHT = 8
@@ -176,6 +178,17 @@ def may_take(user: str, amount: int = 1, *, limit: int, used: int, held: int, re
         return True
     most = with_reserve(limit) if reserve is None else limit + reserve
     return bool(user) and held + amount <= share(most, used - held)
+
+
+def client_may_take(amount: int, *, limit: int, used: int, held: int) -> bool:
+    """Return whether a client that has `held` of a pool may take more, although its user may not."""
+    return held + amount <= share(limit + limit // 8, used - held)
+
+
+def share_fill(held: int, *, most: int, used: int) -> float:
+    """Return the fraction of its `share` that a user or client holds. `used` includes `held`."""
+    allowed = share(most, used - held)
+    return held / allowed if allowed > 0 else inf
 
 
 class Quota:

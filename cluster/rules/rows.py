@@ -7,7 +7,6 @@ change to a row's fields needs a new tag, unless it appends one with a default. 
 """
 
 from collections.abc import Callable, Mapping
-from math import inf
 from typing import Any
 
 import msgspec
@@ -15,7 +14,7 @@ import msgspec
 from cluster.errors import RefusedError
 from cluster.language.tree import Scalar
 from cluster.language.zones import Zones
-from cluster.quota import share, with_reserve
+from cluster.quota import share_fill, with_reserve
 from cluster.rules.compiled import RowMemory
 from cluster.rules.keys import Key
 from cluster.rules.outages import Outages
@@ -90,8 +89,8 @@ class RuleLimits(msgspec.Struct, frozen=True):
 class RuleBudget:
     """A budget of keys and estimated bytes that the rules of one client or one connection point share.
 
-    A client's usage is also charged to its `parent`, the connection point's budget. If other users have taken the
-    parent's bytes, the clients of a `user` may overdraw it, up to that user's fair share (`cluster/quota.py`).
+    A client's usage is also charged to its `parent`, the connection point's budget. If others have taken the
+    parent's bytes, a client may go on up to its own share of the parent, or up to its `user`'s (`cluster/quota.py`).
     """
 
     def __init__(self, max_keys: int, max_size: int, parent: RuleBudget | None = None, user: str = "") -> None:
@@ -160,18 +159,18 @@ class RuleBudget:
         if size > parent._max_size // LARGE_DIVISOR:
             parent_fill = used_eighths / 7
         else:
-            # What large clients have beyond seven eighths is their users' overdraft, and leaves the last eighth free.
+            # What large clients have beyond seven eighths is within their or their users' shares, and does not count.
             parent_fill = used_eighths - max(8 * parent._large_bytes / parent._max_size, 7)
         own_fill = size / self._max_size
         if own_fill >= parent_fill:
             return own_fill
-        # A full parent does not stop a user who is still below their fair share.
-        return max(own_fill, min(parent_fill, self._user_share_fill(parent, extra)))
-
-    def _user_share_fill(self, parent: RuleBudget, extra: int) -> float:
-        user_bytes = parent._by_user.get(self._user, 0)
-        fair_share = share(with_reserve(parent._max_size), parent.size - user_bytes)
-        return (user_bytes + extra) / fair_share if self._user and fair_share > 0 else inf
+        # A full parent stops only those that hold more than their share.
+        used = parent.size + extra
+        parent_fill = min(parent_fill, share_fill(size, most=parent._max_size, used=used))
+        if self._user:
+            user_bytes = parent._by_user.get(self._user, 0) + extra
+            parent_fill = min(parent_fill, share_fill(user_bytes, most=with_reserve(parent._max_size), used=used))
+        return max(own_fill, parent_fill)
 
 
 def seconds_text(microseconds: int) -> str:

@@ -63,7 +63,11 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
                 expires_ms = rng.choice((None, now_ms + rng.randint(1, 50)))
                 until_us = None if expires_ms is None else 1000 * expires_ms
                 kept = RetainedEntry(7, until_us, expires_ms, False, payload)
-                room = len(store) < limit and store.bytes + len(payload) + KEPT_BYTES <= store._settings.bytes
+                sizes = {one: len(msgpack.packb(values)) + KEPT_BYTES for one, (_, values) in model.items()}
+                own = sum(size for one, size in sizes.items() if one[0] == key[0]) + kept.size
+                after = sum(sizes.values()) + kept.size
+                # In the reserve of an eighth, a publisher must leave as much as it holds.
+                room = len(store) < limit and (after <= settings.bytes or after + own <= settings.bytes * 9 // 8 + 1)
                 fresh = key not in store and key not in withdrawn
                 if way == "take":
                     store.adopt(key, kept)

@@ -43,7 +43,7 @@ from cluster.connection_point.journal import (
     Write,
 )
 from cluster.connection_point.notes import OlderValues, is_note, remove_note, save_note, stored_notes
-from cluster.connection_point.retained.capacity import PROVISIONAL_FACTOR, RESULTS_DIVISOR, Usage
+from cluster.connection_point.retained.capacity import PROVISIONAL_FACTOR, RESULTS_DIVISOR, Taker, Usage
 from cluster.connection_point.retained.index import EntryId as EntryId
 from cluster.connection_point.retained.index import RetainedIndex
 from cluster.messages import KeyHolder, RetainedPublication
@@ -166,7 +166,7 @@ class RetainedStore:
         settings, usage, user = self._settings, self._usage, _sharer(entry_id, entry)
         # `result_kind` is set if the publisher is the cluster itself, which retains the results of its rules.
         result_kind = _RESULT_KINDS.get(user) if entry_id[0].startswith(PUBLISHER_PREFIX) else None
-        sharer = user if login or result_kind else ""  # "" may not draw on the users' reserve
+        taker = Taker(user, bool(login or result_kind), entry_id[0])
         # A client's key may be in use at another connection point, which is not known yet. Such a publication is
         # admitted provisionally, and `recheck_limits` checks it again when the peers have replied.
         holder = self._holders.get(entry.key)
@@ -178,12 +178,11 @@ class RetainedStore:
             return by_role
         reason: str | None = None
         if holder is None:
-            for setting, fill in usage.result_fills(settings, user).items() if result_kind else ():
-                if fill >= 1:
-                    reason = reason or f"the results of {result_kind} take a quarter of {setting}"
-            reason = reason or usage.count_shortage(settings, sharer, limit_factor)
+            if result_kind and (setting := usage.result_shortage(settings, taker, entry.size)):
+                reason = f"the results of {result_kind} take a quarter of {setting}"
+            reason = reason or usage.count_shortage(settings, taker, limit_factor)
         if holder is None or entry.size > self._entries[holder].size:
-            reason = reason or usage.byte_shortage(settings, sharer, entry.size, limit_factor)
+            reason = reason or usage.byte_shortage(settings, taker, entry.size, limit_factor)
         if reason is None:
             self._put(entry_id, entry)
             self._save(entry_id, entry)
@@ -205,8 +204,8 @@ class RetainedStore:
         if replaced or reason is not None:
             return reason
         size = self._entries[entry_id].size
-        sharer = user if login or entry_id[0].startswith(PUBLISHER_PREFIX) else ""
-        reason = usage.count_shortage(settings, sharer) or usage.byte_shortage(settings, sharer, size)
+        taker = Taker(user, bool(login) or entry_id[0].startswith(PUBLISHER_PREFIX), entry_id[0])
+        reason = usage.count_shortage(settings, taker) or usage.byte_shortage(settings, taker, size)
         if reason is not None:
             self.refused += 1
         return reason
@@ -284,9 +283,9 @@ class RetainedStore:
 
     def _count(self, entry_id: EntryId, entry: RetainedEntry, step: int) -> None:
         user, size = _sharer(entry_id, entry), entry.size
-        self._usage.change(user, size, step)
+        self._usage.change(user, entry_id[0], size, step)
         if entry.decided:
-            self._decided_usage.change(user, size, step)
+            self._decided_usage.change(user, entry_id[0], size, step)
 
     def remove(self, entry_id: EntryId) -> bool:
         """Remove a publication from memory and disk; return whether it existed."""
@@ -319,7 +318,7 @@ class RetainedStore:
         if not entry.decided:
             self._leave_undecided(entry_id, entry)
             entry.decided = True
-            self._decided_usage.change(_sharer(entry_id, entry), entry.size, 1)
+            self._decided_usage.change(_sharer(entry_id, entry), entry_id[0], entry.size, 1)
         self.remove_replaced(entry.key, version, entry_id)
         entry.version, entry.saved = version, False
         self._holders[entry.key] = entry_id

@@ -59,7 +59,7 @@ async def test_retained_publications(users, valid, has_keys):
             client = await stack.enter_async_context(cluster.connect(f"{name}/1", **({"user": name} if users else {})))
             counts.append(await retain_all(client, has_keys=has_keys))
         assert counts[0] >= 16
-        assert counts[0] // 10 <= counts[1] <= counts[0] // 6 if users else counts[1] == 0
+        assert counts[0] // 10 <= counts[1] <= counts[0] // 6 if users else counts[1] == 1
 
 
 @simulated
