@@ -17,7 +17,7 @@ from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.common.process import cpu_s_per_call
-from cluster.mqtt.encoding import encode, encode_publish
+from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import ConnectPacket, PublishPacket
 from cluster.mqtt.reader import PacketReader
 
@@ -53,7 +53,7 @@ def main(arguments: list[str] | None = None) -> int:
 
     ours_read = rate(lambda: read(reader, chunk))
     theirs_read = rate(lambda: read_by_mqtt5(chunk))
-    ours_written = rate(lambda: [encode_publish(packet, 5) for _ in range(options.chunk)])
+    ours_written = rate(lambda: [encode(packet, 5) for _ in range(options.chunk)])
     theirs_written = rate(lambda: [theirs.write() for _ in range(options.chunk)])
     results = {
         "read": ours_read,

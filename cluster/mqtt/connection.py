@@ -85,6 +85,7 @@ from cluster.wire.frames import (
     Welcome,
 )
 from cluster.wire.mqtt_state import IDENTIFIERS, SentRange
+from cluster.wire.pieces import join_small
 
 BACKLOG_PACKETS_MAX: Final = 100
 """Reading from the socket pauses when more packets than this wait. Until then, PINGREQ is still answered."""
@@ -569,9 +570,11 @@ class MqttConnection:
         keep_alive = self.login.connect.keep_alive
         return not keep_alive or until_ms - self._silent_since.now_ms < _SILENCE_MS_PER_KEEP_ALIVE_S * keep_alive
 
-    def take(self) -> tuple[list[ClientFrame], bytes]:
-        """Remove and return the buffered frames for the connection point and bytes for the client."""
+    def take(self) -> tuple[list[ClientFrame], list[bytes]]:
+        """Remove and return the buffered frames for the connection point, and the pieces for the client."""
         link = self.link
         frames, link.to_broker = link.to_broker, []
-        data, link.to_client = b"".join(link.to_client), []
-        return frames, b"" if self.login.is_outdated else data
+        pieces, link.to_client = link.to_client, []
+        if self.login.is_outdated:
+            return frames, []
+        return frames, join_small(pieces) if len(pieces) > 1 else pieces

@@ -7,11 +7,13 @@ does a subscription with a `where/FILTER/` prefix, because its topic differs.
 A split message (one with several readings, see `wire/split.py`) is sent as it was published. If a changed permission
 has removed that original, the remaining readings are sent one by one. A delivery that began under the former permission
 keeps its packets, so that the client recognises the retransmission.
+
+A large publication is decoded once for all clients, and their packets share its payload (`wire/pieces.py`).
 """
 
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from itertools import islice
 from typing import Any
 
@@ -32,6 +34,7 @@ from cluster.wire.codec import decode
 from cluster.wire.columns import UINT32, UINT64, cut, unpack
 from cluster.wire.content import Content, take_content
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid, Skipped
+from cluster.wire.pieces import LARGE_BYTES, shared
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX, take_facts
 from cluster.wire.split import READINGS, is_further_part, reading_content
 
@@ -78,7 +81,7 @@ class Delivering:
         lengths = struct.unpack(f"<{len(frame.lengths) // 4}I", frame.lengths)
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
         all_flags = frame.redelivered or bytes(len(lengths))
-        shared = self._shared_messages(frame, numbers)
+        for_groups = self._shared_messages(frame, numbers)
         all_facts: Sequence[Facts | None] = frame.facts or (None,) * len(lengths)
         for index, (length, match_count, run, position, flags, facts) in enumerate(
             zip(lengths, matches, runs, positions, all_flags, all_facts, strict=True)
@@ -89,16 +92,16 @@ class Delivering:
             elif packet and not packet[0] & 2:  # the bit for QoS 1
                 self._exchanges.send_plain((position,), packet)
             elif packet and self._exchanges.has_capacity:
-                only = shared[index][0] if index in shared else None
+                only = for_groups[index][0] if index in for_groups else None
                 self._exchanges.send_plain_qos_1(position, packet, plain.tails[index], plain.copies[index], only)
             else:
-                attributes = _attributes_of(frame.payload[payload_at : payload_at + length])
+                attributes, content = _decode(frame.payload[payload_at : payload_at + length])
                 if SHARED_ATTRIBUTE in attributes:
                     facts = facts or _shared_facts(frame, index, run, attributes)
                 publisher, _, time_us = frame.runs[run]
                 matched = numbers[numbers_at : numbers_at + match_count]
-                packets = self._build_packets(publisher, time_us, attributes, matched, flags, facts, position)
-                self._exchanges.send(position, packets, self._shared_by_packet(shared.get(index, ()), packets))
+                packets = self._build_packets(publisher, time_us, attributes, content, matched, flags, facts, position)
+                self._exchanges.send(position, packets, self._shared_by_packet(for_groups.get(index, ()), packets))
             payload_at += length
             numbers_at += match_count
 
@@ -115,13 +118,13 @@ class Delivering:
     def _shared_messages(self, frame: Notify, numbers: Sequence[int]) -> dict[int, list[SharedMatch]]:
         """Return the matches of shared subscriptions in a frame, by the index of their notification."""
         by_number = self._subscribing.by_number
-        shared = [number for number in set(numbers) if number in by_number and by_number[number].parsed.group]
-        if not shared:
+        members = [number for number in set(numbers) if number in by_number and by_number[number].parsed.group]
+        if not members:
             return {}
         found: dict[int, list[SharedMatch]] = {}
         hits = iter(numbers)
         for index, (message, count) in enumerate(zip(_messages_in(frame), unpack(UINT32, frame.matches), strict=True)):
-            if matched := [(number, message) for number in islice(hits, count) if number in shared]:
+            if matched := [(number, message) for number in islice(hits, count) if number in members]:
                 found[index] = matched
         return found
 
@@ -153,9 +156,9 @@ class Delivering:
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
         for index, (length, run) in enumerate(zip(lengths, runs, strict=True)):
             publisher, _, time_us = frame.runs[run]
-            attributes = _attributes_of(frame.payload[at : at + length])
+            attributes, content = _decode(frame.payload[at : at + length])
             facts = _shared_facts(frame, index, run, attributes) if SHARED_ATTRIBUTE in attributes else None
-            packets = self._build_packets(publisher, time_us, attributes, (frame.number,), GIVEN, facts)
+            packets = self._build_packets(publisher, time_us, attributes, content, (frame.number,), GIVEN, facts)
             self._exchanges.send(1, packets)
             at += length
 
@@ -173,6 +176,7 @@ class Delivering:
         publisher: str,
         time_us: int,
         attributes: dict[str, Any],
+        own_content: Content | None,
         numbers: tuple[int, ...],
         flags: int,
         facts: Facts | None,
@@ -183,7 +187,7 @@ class Delivering:
         There is one packet per group of subscriptions that can share it. `flags` holds the flags GIVEN (a retained
         message for a new subscription) and REDELIVERED. `facts` is the metadata of a rule's result.
         """
-        topic, content = _message(attributes, publisher)
+        topic, content = _message(attributes, own_content, publisher)
         if topic.startswith(BROKER_TOPICS) and is_reserved(topic):
             return {}  # an SDK client must not impersonate the broker
         find = self._subscribing.find
@@ -251,6 +255,7 @@ class Delivering:
             if expires_s <= 0 and (waited_s or retained):
                 return {}
         packets = {}
+        payload = content.payload if len(content.payload) < LARGE_BYTES else shared(content.payload)
         for name, matching in self._group_receivers(publisher, topic, numbers, position).items():
             qos = min(content.qos, max(one.options.qos for one in matching))
             is_unsent = 0 < self._exchanges.unsent_from <= position
@@ -260,7 +265,7 @@ class Delivering:
                 continue
             packets[name] = PublishPacket(
                 matching[0].parsed.echo + topic,
-                content.payload,
+                payload,
                 qos,
                 retained or (content.retain and any(one.options.retain_as_published for one in matching)),
                 bool(flags & REDELIVERED and qos),
@@ -314,7 +319,7 @@ class Delivering:
 
 
 def published_qos(publication: bytes) -> int:
-    return _message(_attributes_of(publication), "")[1].qos
+    return _message(*_decode(publication), "")[1].qos
 
 
 def _messages_in(frame: Notify) -> Iterator[SharedMessage]:
@@ -328,16 +333,30 @@ def _shared_facts(frame: Notify | NotifyValid, index: int, run: int, attributes:
     return take_facts(frame.runs[run][0], struct.unpack_from("<Q", frame.sequence, 8 * index)[0], attributes)
 
 
-def _attributes_of(publication: bytes) -> dict[str, Any]:
+def _decode(publication: bytes) -> tuple[dict[str, Any], Content | None]:
+    """Return a publication's attributes, which the caller may change, and its content if it has one."""
+    if len(publication) < LARGE_BYTES:
+        return _attributes_and_content(publication)
+    attributes, content = _decode_large(publication)
+    return attributes.copy(), content
+
+
+@lru_cache(maxsize=2)
+def _decode_large(publication: bytes) -> tuple[dict[str, Any], Content | None]:
+    attributes, content = _attributes_and_content(publication)
+    return attributes, content and msgspec.structs.replace(content, payload=shared(content.payload))
+
+
+def _attributes_and_content(publication: bytes) -> tuple[dict[str, Any], Content | None]:
     try:
-        return decode(_attributes, publication)
+        attributes = decode(_attributes, publication)
     except CodecError:
-        return {}
+        return {}, None
+    return attributes, take_content(attributes)
 
 
-def _message(attributes: dict[str, Any], publisher: str) -> tuple[str, Content]:
+def _message(attributes: dict[str, Any], content: Content | None, publisher: str) -> tuple[str, Content]:
     """Return a publication's topic and content. An SDK publication becomes JSON with QoS 1."""
-    content = take_content(attributes)
     if content is None:
         own_topic, payload = message_of(attributes, publisher)
         return own_topic, Content(payload=payload, qos=1)

@@ -40,7 +40,7 @@ def encode(packet: Packet, version: int) -> bytes:
     Before MQTT 5, unsupported fields are omitted. AUTH, and a CONNACK whose reason has no return code, yield no bytes.
     """
     if isinstance(packet, PublishPacket):
-        return encode_publish(packet, version)
+        return encode_publish_head(packet, version) + packet.payload
     if isinstance(packet, PubackPacket):
         return _framed(0x40, write_two(packet.packet_id) + _outcome(packet, PacketType.PUBACK, version))
     if isinstance(packet, PubrecPacket):
@@ -82,7 +82,8 @@ def encode(packet: Packet, version: int) -> bytes:
     assert_never(packet)
 
 
-def encode_publish(packet: PublishPacket, version: int) -> bytes:
+def encode_publish_head(packet: PublishPacket, version: int) -> bytes:
+    """Encode all of a PUBLISH that precedes its payload."""
     topic = packet.topic.encode()
     if len(topic) > 65_535:
         raise ViolationError(Reason.PACKET_TOO_LARGE, f"a topic of {len(topic)} bytes; MQTT carries 65535")
@@ -93,8 +94,8 @@ def encode_publish(packet: PublishPacket, version: int) -> bytes:
     first = 0x30 | packet.duplicate << 3 | qos << 1 | packet.retain  # the packet type, then its flags
     size = 2 + len(body) + len(packet.payload)
     if size < 128:  # the Remaining Length fits in one byte
-        return _short_head(first, size, len(topic)) + body + packet.payload
-    return bytes((first,)) + write_variable(size) + write_two(len(topic)) + body + packet.payload
+        return _short_head(first, size, len(topic)) + body
+    return bytes((first,)) + write_variable(size) + write_two(len(topic)) + body
 
 
 def encode_plain_puback(packet_id: int) -> bytes:

@@ -39,7 +39,7 @@ import numpy as np
 from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST, NO_SET
 from cluster.messages.hand_back import SharedMessage
-from cluster.mqtt.encoding import encode, encode_publish
+from cluster.mqtt.encoding import encode, encode_publish_head
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import PacketType, PublishPacket, PubrelPacket
 from cluster.mqtt.plain_reading import PUBACK_BYTES, puback_ids
@@ -47,6 +47,7 @@ from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
 from cluster.mqtt.topic_aliases import TopicAliases
 from cluster.wire.frames import Consumed, KeepIdentifiers, Settle
 from cluster.wire.mqtt_state import IDENTIFIERS, RESERVED_IDS_MAX, SentMessage, SentRange
+from cluster.wire.pieces import LARGE_BYTES
 
 WINDOW_FULL_MS, WINDOW_QUIET_MS = 5000, 600_000
 """A subscriber's window is logged once it has been full for WINDOW_FULL_MS, and at most every WINDOW_QUIET_MS."""
@@ -381,21 +382,25 @@ class Exchanges:
         if self.aliases is not None:
             packet = self.aliases.apply(packet)
         try:
-            data = encode_publish(packet, link.version)
+            head = encode_publish_head(packet, link.version)
         except ViolationError:
             link.log("message not delivered", f"topic {topic[:100]!r} is too long with its where/FILTER/ prefix")
             return False
-        if link.limit and len(data) > link.limit:
-            text = f"topic {topic[:100]!r}: {len(data)} bytes exceed the client's Maximum Packet Size of {link.limit}"
+        if link.limit and (size := len(head) + len(packet.payload)) > link.limit:
+            text = f"topic {topic[:100]!r}: {size} bytes exceed the client's Maximum Packet Size of {link.limit}"
             link.log("message not delivered", text)
             return False
         if self.aliases is not None:
             self.aliases.sent(packet)
-        self._write_in_order(data)
+        if len(packet.payload) < LARGE_BYTES:
+            self._write_in_order(head + packet.payload)
+        else:  # other clients share the payload
+            self._write_in_order(head)
+            self._write_in_order(packet.payload)
         return True
 
     def _write_in_order(self, data: bytes) -> None:
-        """Write a packet, after any packets that wait for a disk write."""
+        """Write a packet or a piece of one, after any packets that wait for a disk write."""
         output = next(reversed(self._awaiting_disk.values())) if self._awaiting_disk else self._link.to_client
         output.append(data)
 

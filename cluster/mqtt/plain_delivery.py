@@ -138,6 +138,8 @@ def _packets(payload: bytes, numbers: bytes, limit: int, *forms: _PacketForm) ->
 
     `numbers` has the subscription that each publication matches, or _SEVERAL if it matches more than one.
     """
+    if len(payload) > PLAIN_BYTES * len(numbers):  # on average four times too large, so not worth decoding
+        return PlainPackets([b""] * (len(numbers) // 4))
     try:
         publications = decode(_parts, _array_head(_ARRAY, len(numbers) // 4) + payload)
     except CodecError:

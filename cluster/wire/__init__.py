@@ -15,6 +15,7 @@ mqtt_state    the stored packet identifiers and will of a persistent MQTT sessio
 proxy_header  the header in which a load balancer reports a client's address
 client_hello  the key exchanges that a TLS client offers
 codec         encoding, decoding and framing
+pieces        a client's output in pieces, of which the large ones are shared with other clients
 lane          the link between two processes, with sequence numbers, acknowledgements and retransmission
 columns       arrays of integers packed into bytes
 rounds        packing the readings of many devices into one run

@@ -294,7 +294,7 @@ class MqttEndpoint(Sender):
         return data
 
     def _send(self, data: bytes) -> bool:
-        """Write the result of a fast path to the socket. Return False if it has none."""
+        """Write to the socket. Return False if there is nothing to write, as when a fast path does not apply."""
         if not data:
             return False
         self._owner.system_topics.bytes_sent += len(data)
@@ -473,10 +473,9 @@ class MqttEndpoint(Sender):
                 if outcome == CLOSED:
                     self.connection.abort_reason = reason
             link.to_log.clear()
-        frames, data = self._protocol.take()
-        if data and not self._is_disconnected:
-            self._owner.system_topics.bytes_sent += len(data)
-            self._owner.out.append(SendClient(self._number, data))
+        frames, pieces = self._protocol.take()
+        for piece in () if self._is_disconnected else pieces:
+            self._send(piece)
         return frames
 
     def _close_socket(self) -> None:

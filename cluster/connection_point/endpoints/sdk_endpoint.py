@@ -13,6 +13,7 @@ from cluster.errors import CodecError
 from cluster.messages import ClientConnected, CloseClient, PassClient, PauseClient, ResumeClient, SendClient, ToClient
 from cluster.wire.codec import FrameReader, FrameTooLargeError, decode_client_frame, encode_frame
 from cluster.wire.frames import DRAINED, Bye, Ping, Pong, ServerFrame, Welcome
+from cluster.wire.pieces import frame_pieces, relayed_pieces
 from cluster.wire.proxy_header import UNLISTED, begins_header
 
 FRAMES_PER_US = 2
@@ -94,7 +95,8 @@ class SdkEndpoint(Sender):
 
     def send(self, frame: ServerFrame) -> None:
         self._has_moved = frame is DRAINED
-        self._out.append(SendClient(self._number, encode_frame(frame)))
+        for piece in frame_pieces(frame):
+            self._out.append(SendClient(self._number, piece))
 
     def close(self) -> None:
         self._uploads.remove(self._number)
@@ -269,7 +271,7 @@ class ForwardingSdkEndpoint(SdkEndpoint):
 
     def _write(self, data: bytes) -> None:
         self._written_ms = self._clock.now_ms
-        self._out.append(SendClient(self._number, data))
+        self._out += [SendClient(self._number, piece) for piece in relayed_pieces(data)]
 
     def lose_home(self, reason: str) -> None:
         self.log_closed(reason)

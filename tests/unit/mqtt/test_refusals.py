@@ -45,7 +45,7 @@ def test_only_a_lasting_cause_refuses_a_login_and_each_reason_suits_its_packet(c
             connection.handle_frame(welcome())
             connection.take()
         connection.handle_frame(frames.Bye(code, "because"))
-        packets = PacketReader(1 << 20, version=5).feed(connection.take()[1])
+        packets = PacketReader(1 << 20, version=5).feed(b"".join(connection.take()[1]))
         if code in PASSING or (not is_in and code not in LASTING):
             assert (packets, connection.link.is_over) == ([], True)
             continue
@@ -60,7 +60,7 @@ def test_a_keep_alive_timeout_sends_no_disconnect() -> None:
     connection.take()
     for now_ms in (1000, 3000):
         connection.tick(now_ms)
-    assert (connection.take()[1], connection.link.is_over) == (b"", True)
+    assert (connection.take()[1], connection.link.is_over) == ([], True)
 
 
 @pytest.mark.parametrize(("settings", "offered", "alias"), [({}, 0, 10), ({"topic_aliases": 50}, 50, 50)])
@@ -108,7 +108,7 @@ def test_a_long_filter_is_not_copied_for_many_topics() -> None:
     connection.received(encode(SubscribePacket(1, topics, where), 5), 1)
     asked, written = connection.take()
     assert not asked
-    (answer,) = PacketReader(1 << 20, version=5).feed(written)
+    (answer,) = PacketReader(1 << 20, version=5).feed(b"".join(written))
     assert isinstance(answer, SubackPacket)
     assert answer.reasons == (Reason.QUOTA_EXCEEDED,) * 400
 
