@@ -99,6 +99,11 @@ class PeerChannel:
         """Return whether a whole window of messages about moves waits for its turn to be sent to this slot."""
         return self._stream(slot, is_bulk=True).unsent_bytes >= WINDOW_BYTES
 
+    def is_congested(self, slot: int) -> bool:
+        """Return whether a message for this connection point, unless it is about a move, would wait for the window."""
+        stream = self._streams.get((slot, False))
+        return stream is not None and bool(stream.unsent)
+
     def flush(self) -> None:
         """Send the gathered messages. Call this at the end of a round."""
         self.needs_flush = False

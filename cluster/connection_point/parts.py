@@ -20,6 +20,7 @@ from cluster.connection_point.delivery.notification_intake import NotificationIn
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
 from cluster.connection_point.delivery.prompt_subscribers import PromptSubscribers
 from cluster.connection_point.delivery.run_tokens import RunTokens
+from cluster.connection_point.delivery.write_budget import WriteBudget
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.durable_lifecycle.expected_readers import ExpectedReaders
 from cluster.connection_point.durable_lifecycle.groups import GroupRelay
@@ -508,7 +509,9 @@ class Parts:
         )
         self.queue_budget = QueueBudget(resident_sessions.usage, table, connections.loss_log)
         self.prompt_subscribers = PromptSubscribers(config, clock, table, run_tokens)
+        self.write_budget = WriteBudget(clock, table.connections, channel.is_congested)
         self.notification_writer = NotificationWriter(
+            budget=self.write_budget,
             prompt=self.prompt_subscribers,
             deletions=self.deletions,
             config=config,

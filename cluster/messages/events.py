@@ -120,7 +120,10 @@ class ClientClosed(NamedTuple):
 
 
 class ClientFull(NamedTuple):
-    """A client's write buffer is full. The state machine should stop writing to it until the ClientFree event."""
+    """A client's write buffer is full. The state machine should stop writing to it until the ClientFree event.
+
+    The event is repeated, about once a second, while the client reads but has not emptied the buffer.
+    """
 
     connection: int
 
@@ -167,6 +170,8 @@ class RoundEnded(NamedTuple):
     """The time on the clock of `Tick.now_ms`, or 0 to use that of the latest Tick."""
     turn_us: int = 0
     """An upper bound on how long a client's bytes have waited for this process, in microseconds."""
+    unwritten_bytes: int = 0
+    """What the write buffers of all clients hold together. A piece that several of them share counts once."""
 
 
 class Flushed(NamedTuple):

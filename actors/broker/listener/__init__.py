@@ -10,6 +10,7 @@ moving_sockets     takes a moving client's socket out of one event loop, and int
 readiness          answers `GET /ready` for load balancers
 proxies            reads the PROXY protocol header of trusted load balancers
 client_socket      one SDK connection
+write_buffer       the output that a socket has not taken yet
 socket_state       what the kernel knows about a socket's unread bytes
 mqtt_socket        one MQTT connection, plain or over WebSocket
 mqtt_listeners     the additional MQTT ports of `mqtt.listeners`

@@ -3,21 +3,29 @@
 import asyncio
 import os
 import socket
+import time
 from collections.abc import Callable
 from typing import Any, Protocol
 
 from actors.broker.listener.client_trust import certificate_of
 from actors.broker.listener.pausable import Pausable
 from actors.broker.listener.socket_passing import PassedSocket
+from actors.broker.listener.write_buffer import WriteBuffer, WriteBuffers
 from cluster.messages import ClientCertificate
 from cluster.wire.codec import ALPN, encode_frame
 from cluster.wire.frames import Bye
+from cluster.wire.pieces import LARGE_BYTES
 from cluster.wire.proxy_header import ProxyHeader
 
 READ_BYTES = 64 << 10
 """Maximum size of one read. It holds 3,000 of the smallest frames, which take 2 ms to parse."""
 UNREAD_BYTES = 256 << 10
-"""Write buffer size at which a client is reported as a slow consumer. Bytes in the kernel's buffer do not count."""
+"""Write buffer size at which a client is reported as full. Bytes in the kernel's buffer do not count.
+
+While the memory for write buffers is scarce, any size is reported.
+"""
+PROGRESS_S = 1.0
+"""The shortest interval at which that report is repeated, to show that the client is still reading."""
 CLIENT_BUFFER_BYTES = 8 << 20
 """Write buffer size at which the connection is aborted.
 
@@ -35,6 +43,7 @@ class SocketOwner(Protocol):
 
     read_buffer: memoryview
     """The receive buffer that all sockets share."""
+    write_buffers: WriteBuffers
     tick_if_overdue: Callable[[], None]
     """Keeps the heartbeats going during callbacks that dispatch no event, as when a whole fleet disconnects."""
 
@@ -76,6 +85,12 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     """What has come with the socket from another connection point, until the state machine has it."""
     fault = ""
     """See `ClientClosed`."""
+    _buffer: WriteBuffer | None = None
+    """None while the kernel has taken all output."""
+    _full_s: float | None = None
+    """When the buffer was last reported as full; None unless it is."""
+    _ends_when_written = False
+    """Whether `close` has left the end of the connection until the buffer is empty."""
     ALPN: tuple[str | None, ...] = (None, ALPN)
     """The ALPN protocols accepted in a TLS handshake. None accepts clients without ALPN."""
     WITHOUT_TLS = encode_frame(Bye("malformed", "this port speaks TLS: its address begins with kittiwakes://"))
@@ -139,7 +154,7 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     @property
     def has_unwritten(self) -> bool:
         transport = self._transport
-        return transport is not None and not transport.is_closing() and transport.get_write_buffer_size() > 0
+        return transport is not None and not transport.is_closing() and self._buffer is not None
 
     def detach(self) -> socket.socket:
         """Take the socket from the event loop. Raises OSError.
@@ -181,7 +196,7 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
-        transport.set_write_buffer_limits(high=UNREAD_BYTES)
+        transport.set_write_buffer_limits(high=0)  # report each write that the kernel has not taken whole
         self._owner.connected(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:
@@ -198,21 +213,69 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._linger is not None:
             self._linger.cancel()
+        self._discard_buffer()
         self._owner.closed(self)
 
     def pause_writing(self) -> None:
-        self._owner.full(self, True)
+        self._open_buffer()
 
     def resume_writing(self) -> None:
-        self._owner.full(self, False)
+        asyncio.get_running_loop().call_soon(self._continue_writing)  # a tick must not run inside the transport
+
+    def _continue_writing(self) -> None:
+        self._write_buffered()
+        if self._full_s is not None and time.monotonic() - self._full_s >= PROGRESS_S:
+            self._report_full()
+        self._owner.tick_if_overdue()
 
     def write(self, data: list[bytes]) -> None:
         """Write the chunks in order, and abort the connection if its buffer exceeds CLIENT_BUFFER_BYTES."""
-        if self._transport is not None and not self._transport.is_closing():
+        if self._transport is None or self._transport.is_closing():
+            return
+        if self._buffer is None and sum(map(len, data)) < LARGE_BYTES:
             self._transport.write(b"".join(data))
-            if self._transport.get_write_buffer_size() > CLIENT_BUFFER_BYTES:
-                self.fault = f"it has left more than {CLIENT_BUFFER_BYTES} bytes unread"
-                self._transport.abort()
+        else:
+            self._open_buffer().extend(data)
+            self._write_buffered()
+
+    def _open_buffer(self) -> WriteBuffer:
+        assert self._transport is not None, "not connected"
+        if self._buffer is None:
+            self._buffer = WriteBuffer(self._owner.write_buffers, self._transport, is_encrypted=self.has_tls)
+        return self._buffer
+
+    def _write_buffered(self) -> None:
+        """Write what the kernel takes, and act on what is left."""
+        buffer, transport = self._buffer, self._transport
+        if buffer is None or transport is None:
+            return
+        buffer.write()
+        if transport.is_closing():
+            return
+        if not buffer.size:
+            self._drained(transport)
+        elif buffer.size > CLIENT_BUFFER_BYTES:
+            self.fault = f"it has left more than {CLIENT_BUFFER_BYTES} bytes unread"
+            transport.abort()
+        elif self._full_s is None and (buffer.size > UNREAD_BYTES or self._owner.write_buffers.is_scarce):
+            self._report_full()
+
+    def _report_full(self) -> None:
+        self._full_s = time.monotonic()
+        self._owner.full(self, True)
+
+    def _drained(self, transport: asyncio.Transport) -> None:
+        if self._full_s is not None:
+            self._owner.full(self, False)
+        self._discard_buffer()
+        if self._ends_when_written:
+            self._ends_when_written = False
+            self._end(transport)
+
+    def _discard_buffer(self) -> None:
+        if self._buffer is not None:
+            self._buffer.discard()
+            self._buffer = self._full_s = None
 
     def close(self) -> None:
         """Close the connection once the write buffer is flushed, or abort it after LINGER_S or MOVED_LINGER_S."""
@@ -220,7 +283,11 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
             return
         limit_s = MOVED_LINGER_S if self.has_moved else LINGER_S
         self._linger = asyncio.get_running_loop().call_later(limit_s, self._transport.abort)
-        self._end(self._transport)
+        if self._buffer is None:
+            self._end(self._transport)
+        else:
+            self._ends_when_written = True
+            self.resume()  # a client may read only after it has written
 
     def _end(self, transport: asyncio.Transport) -> None:
         # A moved client grants credit while it reads the rest. A closed socket would answer that with a reset.

@@ -29,6 +29,7 @@ from actors.broker.listener.siblings import Siblings
 from actors.broker.listener.socket_passing import PassedSocket
 from actors.broker.listener.socket_state import acknowledge_now, has_unread, limit_unread, waited
 from actors.broker.listener.tls_socket import TlsSocket
+from actors.broker.listener.write_buffer import WriteBuffers
 from actors.broker.process.garbage import collect_young
 from cluster.config import ClientPort
 from cluster.messages import (
@@ -105,6 +106,7 @@ class Clients:
         self.sockets: dict[int, ClientSocket] = {}
         self.paused: set[int] = set()  # the connections that the state machine does not read
         self.read_buffer = memoryview(bytearray(READ_BYTES))
+        self.write_buffers = WriteBuffers()
         self._out: dict[int, list[bytes]] = {}  # the output that waits for `flush`, by connection
         self._closed: deque[ClientSocket] = deque()
         """Closed connections not yet reported to the state machine."""

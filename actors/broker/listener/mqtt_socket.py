@@ -133,11 +133,8 @@ class MqttSocket(ClientSocket):
 
     def write(self, data: list[bytes]) -> None:
         """Write the chunks in order. Over WebSocket they form one binary message."""
-        if self._web is not None:
-            self._web.send(b"".join(data))
-            self._answer()
-        else:
-            ClientSocket.write(self, data)  # `super()` takes as long as the rest of this method
+        # `super()` takes as long as the rest of this method.
+        ClientSocket.write(self, data if self._web is None else self._web.message(data))
 
     def close(self) -> None:
         """Close the connection once the write buffer is flushed. Over WebSocket, send a close frame first."""

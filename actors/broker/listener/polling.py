@@ -25,6 +25,7 @@ from collections.abc import Callable
 from actors.broker.listener.client_socket import ClientSocket
 from actors.broker.listener.tls_socket import TlsSocket, encrypt
 from cluster.messages import ClientBytes
+from cluster.wire.pieces import LARGE_BYTES
 
 IS_AVAILABLE = hasattr(select, "epoll")
 READ_ENDED_MAX = 256
@@ -138,6 +139,9 @@ class PolledSockets:
         for (number, chunks), polled in zip(out.items(), list(map(self._by_number.get, out)), strict=True):
             if polled is None or not polled.is_writable:
                 rest[number] = chunks
+                continue
+            if (len(chunks[0]) if len(chunks) == 1 else sum(map(len, chunks))) >= LARGE_BYTES:
+                polled.is_writable, rest[number] = False, chunks  # a write buffer does not copy them
                 continue
             data = b"".join(chunks)
             if polled.session is not None:

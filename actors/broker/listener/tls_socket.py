@@ -19,6 +19,8 @@ from cluster.wire.proxy_header import UNLISTED, begins_header
 
 HELLO_BYTES = 64 << 10
 """Maximum bytes buffered before the handshake completes. A ClientHello has up to 2 kB."""
+RECORD_BYTES = 4 << 10
+"""How much is encrypted at a time. A connection's buffer for outgoing records never shrinks again."""
 
 
 def _begins_tls(data: memoryview) -> bool:
@@ -35,10 +37,14 @@ def _cause_of(error: Exception) -> str:
 
 def encrypt(session: ssl.SSLObject, outgoing: ssl.MemoryBIO, data: bytes) -> bytes:
     """Return the records for `data`, after any reply to a key update. Raises SSLError."""
-    written = session.write(data)
-    while written < len(data):
-        written += session.write(memoryview(data)[written:])
-    return outgoing.read()
+    if len(data) <= RECORD_BYTES:  # a memory buffer always takes a whole record
+        session.write(data)
+        return outgoing.read()
+    view, records = memoryview(data), []
+    for start in range(0, len(view), RECORD_BYTES):
+        session.write(view[start : start + RECORD_BYTES])
+        records.append(outgoing.read())
+    return b"".join(records)
 
 
 class Stage(Enum):

@@ -23,6 +23,9 @@ FIRST_BYTES = 64 << 10
 """Maximum size of the opening request, and of a WebSocket message until the broker's first reply."""
 REQUEST_END = b"\r\n\r\n"
 
+_FINAL_BINARY = 0x80 | Opcode.BINARY  # the first byte of an unfragmented binary message
+_LENGTH_16, _LENGTH_64 = 126, 127  # as the second byte, they announce a length of that many bits
+
 log = logging.getLogger("kittiwake.websocket")
 log.setLevel(logging.CRITICAL)  # the library logs every connection, and a traceback for each failed one
 
@@ -89,11 +92,22 @@ class WebSocket:
                 found.append(event.data)
         return b"".join(found)
 
-    def send(self, data: bytes) -> None:
-        """Queue the bytes as one binary message, if the connection is open."""
-        if self._frames.state is State.OPEN:
-            self._frames.max_message_size = self._message_bytes
-            self._frames.send_binary(data)
+    def message(self, pieces: list[bytes]) -> list[bytes]:
+        """Return the pieces as one binary message, or nothing if the connection is not open.
+
+        A server's frame is only a header and the unmasked data (RFC 6455, section 5.2). The library would copy them.
+        """
+        if self._frames.state is not State.OPEN:
+            return []
+        self._frames.max_message_size = self._message_bytes
+        size = sum(map(len, pieces))
+        if size < _LENGTH_16:
+            head = bytes((_FINAL_BINARY, size))
+        elif size < 1 << 16:
+            head = bytes((_FINAL_BINARY, _LENGTH_16)) + size.to_bytes(2)
+        else:
+            head = bytes((_FINAL_BINARY, _LENGTH_64)) + size.to_bytes(8)
+        return [head, *pieces]
 
     def close(self) -> None:
         if self._frames.state is State.OPEN:

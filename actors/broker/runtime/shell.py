@@ -414,8 +414,9 @@ class Shell:
         try:
             is_saturated = self.clients.gathering.pace is Pace.SATURATED
             turn_us = self._turn_us() if self.clients.gathering.awaited else 0
+            now_us, unwritten = time.monotonic_ns() // 1000, self.clients.write_buffers.held_bytes
             # The NamedTuple constructor takes twice as long as tuple.__new__.
-            ended = tuple.__new__(RoundEnded, (not self._resting, is_saturated, time.monotonic_ns() // 1000, turn_us))
+            ended = tuple.__new__(RoundEnded, (not self._resting, is_saturated, now_us, turn_us, unwritten))
             instructions = self.handler.handle(ended)
             if instructions:
                 self._execute(instructions)

@@ -90,10 +90,18 @@ class InitialDelivery:
                 if connection is not None and connection.session is not None:
                     self._out.write(connection.session, answer)
 
-    def give(self, number: int, session: Session, send_ahead: Callable[[Session], None]) -> None:
+    def give(
+        self,
+        number: int,
+        session: Session,
+        send_ahead: Callable[[Session], None],
+        may_send: Callable[[Session, int, int], bool],
+    ) -> None:
         """Write retained messages to the client while it has credit, and request further pages.
 
-        `send_ahead` sends the notifications that precede them. While any of those remain, no credit is left.
+        Args:
+            send_ahead: Sends the notifications that precede them. While any of those remain, no credit is left.
+            may_send: Takes the number and the bytes of the next messages, and returns whether it is the client's turn.
         """
         searches, flight, older = self._retained.searches, session.outbox.flight, self._older_values(session)
         send_ahead(session)
@@ -115,6 +123,9 @@ class InitialDelivery:
                         self._write(session, frames)
                         send_ahead(session)
                         continue
+                    if not may_send(session, *initial.buffered()):
+                        self._write(session, frames)
+                        return
                     if self._frame_some(session, initial, credit, frames):
                         searches.forget(number, initial)
                         del session.subscriptions.serving[initial.number]

@@ -3,6 +3,8 @@
 `prompt_subscribers.py` decides whether a client that falls behind is slow, and its queue what happens then: see
 `queue/outbox.py` and `durable/`.
 
+`write_budget.py` decides how much is sent in one round. The clients that it has made wait go first in the next one.
+
 QoS 0 notifications for an MQTT client that keeps up skip the empty queue, once per round (`send_directly`). The limit
 of one write per round lets a full socket report itself before the client is sent more.
 
@@ -11,6 +13,9 @@ notification. A report is sent DROP_REPORT_MS after the previous one, or earlier
 notifications, the answer to a subscription change, or the end of the connection.
 """
 
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
+
 from cluster.config import Config
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.deletions import Deletions
@@ -18,15 +23,19 @@ from cluster.connection_point.clients.drop_reports import DropReports
 from cluster.connection_point.delivery.initial_delivery import InitialDelivery
 from cluster.connection_point.delivery.prompt_subscribers import PromptSubscribers
 from cluster.connection_point.delivery.run_tokens import RunTokens
+from cluster.connection_point.delivery.write_budget import SMALL_BYTES, WriteBudget
+from cluster.connection_point.durable.batches import NotifyBatch
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.recent import Recent
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters, count_drops
 from cluster.connection_point.state.output import Output
-from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.helpers import fast_paths
+from cluster.messages import Again
+from cluster.messages.ids import SESSION_MASK
 from cluster.wire.frames import Bye
 
 DROP_REPORT_MS = 100
@@ -52,7 +61,9 @@ class NotificationWriter:
         initial_delivery: InitialDelivery,
         deletions: Deletions,
         prompt: PromptSubscribers,
+        budget: WriteBudget,
     ) -> None:
+        self._budget = budget
         self._prompt = prompt
         self._deletions = deletions
         self._flow = config.flow
@@ -87,6 +98,7 @@ class NotificationWriter:
             or connection.full_ms is not None
             or session.subscriptions.serving
             or not outbox.is_idle
+            or (size > SMALL_BYTES and not self._budget.spend_ahead(connection, len(chunk), len(chunk.payload)))
             or not connection.endpoint.send_unacknowledged(chunk.payload, chunk.matches, chunk.numbers)
         ):
             return False
@@ -100,6 +112,10 @@ class NotificationWriter:
 
     def tick(self) -> None:
         """Mark the sessions whose delayed drop report is due, so that the next `flush` sends it."""
+        self._budget.tick()
+        for session in self._table.stalled.values() if self._budget.lines else ():
+            if self._budget.is_waiting(session.connection):
+                session.stalled_ms = None  # it is the broker that makes the publishers wait
         for number, session in list(self._unreported.items()):
             if self._table.sessions.get(number) is not session:
                 del self._unreported[number]
@@ -117,11 +133,26 @@ class NotificationWriter:
     def flush(self) -> None:
         """Send the pending notifications and drop reports of every session that has changed since the last call."""
         self._sent_directly.clear()
-        if not self._table.touched:
+        if not self._table.touched and not self._budget.lines:
             return
         touched, self._table.touched = self._table.touched, {}
         self._table.recounted.update(touched)
-        for number, session in touched.items():
+        self._flush_all(chain(self._turns(touched), touched.items()) if self._budget.lines else touched.items())
+        if self._budget.lines and self._budget.end_round():
+            self._out.append(Again())
+
+    def _turns(self, touched: dict[int, Session]) -> Iterator[tuple[int, Session]]:
+        """Yield the sessions whose wait for the budget is over, and remove them from `touched`."""
+        for connection in self._budget.turns():
+            if (session := connection.session) is not None:
+                number = session.key & SESSION_MASK
+                touched.pop(number, None)
+                self._table.recounted.add(number)
+                self._prompt.excuse(session)
+                yield number, session
+
+    def _flush_all(self, sessions: Iterable[tuple[int, Session]]) -> None:
+        for number, session in sessions:
             subscriptions = session.subscriptions
             if subscriptions.closed_now:
                 # Purge the queue once per round rather than per subscription: a client may close thousands.
@@ -134,19 +165,64 @@ class NotificationWriter:
                 self._flush_durable(session, session.durable)
                 continue
             assert session.connection is not None, f"{session.client_id} is not connected"
-            can_send = self._table.connections[session.connection].full_ms is None and session.greeting is None
+            connection = self._table.connections[session.connection]
+            can_send = connection.full_ms is None and session.greeting is None
             if subscriptions.serving and can_send:  # retained messages precede the live ones
-                self._initial_delivery.give(number, session, self._send_ahead)
-            if can_send and not subscriptions.serving and (chunks := session.outbox.take()):
+                self._initial_delivery.give(number, session, self._send_ahead, self._may_send_retained)
+            if can_send and not subscriptions.serving and (chunks := self._take(session, connection)):
                 self._send(session, chunks)
             if session.lag is not None or session.outbox.queued:
                 self._prompt.observe(session)
             self._apply_overflow(number, session)
             if session.outbox.overflowed:
-                self._connections.refuse(self._table.connections[session.connection], self._overflow_bye())
+                self._connections.refuse(connection, self._overflow_bye())
                 continue
             if session.holds:
                 self._tokens.release(session)
+
+    def _take(self, session: Session, connection: Connection) -> list[Chunk]:
+        """Dequeue what a session that is not durable may be sent in this round."""
+        outbox = session.outbox
+        if outbox.queued_bytes <= SMALL_BYTES or not outbox.flight.credit:
+            return outbox.take()
+        chunks: list[Chunk] = []
+
+        def take(most_bytes: int) -> int:
+            chunks.extend(outbox.take(most_bytes=most_bytes))
+            return sum(chunk.size for chunk in chunks)
+
+        self._in_turn(session, connection, *outbox.unsent(), take)
+        return chunks
+
+    def _take_durable(self, session: Session, durable: DurableSession, connection: Connection) -> list[NotifyBatch]:
+        """Dequeue what a durable session with more than SMALL_BYTES may be sent in this round."""
+        progress = durable.progress
+        batches: list[NotifyBatch] = []
+
+        def take(_: int) -> int:
+            before = progress.used_bytes
+            batches.extend(durable.take(session.guard))
+            return progress.used_bytes - before
+
+        if progress.ready and progress.is_open and progress.has_credit:
+            self._in_turn(session, connection, *durable.unsent(), take)
+        else:  # this sends nothing, but keeps the quota from dropping what the next credit is for
+            take(SMALL_BYTES)
+        return batches
+
+    def _may_send_retained(self, session: Session, count: int, size: int) -> bool:
+        connection = self._table.connection_of(session)
+        assert connection is not None, f"{session.client_id} is not connected"
+        return not size or self._in_turn(session, connection, count, size, lambda _: size)
+
+    def _in_turn(
+        self, session: Session, connection: Connection, count: int, size: int, take: Callable[[int], int]
+    ) -> bool:
+        """Call `take` if it is the client's turn, and return whether it was. See `WriteBudget.write`."""
+        has_turn = self._budget.write(connection, count, size, take)
+        if not has_turn:
+            self._prompt.excuse(session)
+        return has_turn
 
     def _send_ahead(self, session: Session) -> None:
         """Send the notifications that precede the retained messages."""
@@ -183,7 +259,10 @@ class NotificationWriter:
         if connection is not None and is_welcomed and connection.full_ms is None and connection.suspended_ms is None:
             if session.subscriptions.fetchers:
                 self._initial_delivery.end_fetchers(session, durable)
-            batches = durable.take(session.guard)
+            if durable.queue.bytes <= SMALL_BYTES:
+                batches = durable.take(session.guard)
+            else:
+                batches = self._take_durable(session, durable, connection)
             # Drops go first: acknowledging a later position also settles a drop that a crash has undone.
             for drops in durable.take_drops():
                 self._out.write(session, drops)

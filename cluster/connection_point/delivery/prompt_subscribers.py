@@ -146,6 +146,11 @@ class PromptSubscribers:
         else:
             self._tokens.release_sent(lag)
 
+    def excuse(self, session: Session) -> None:
+        """Record that a session has waited for the broker until now, so that it could acknowledge nothing."""
+        if session.lag is not None:
+            session.lag.progress_us = self._clock.round_us
+
     def tick(self) -> None:
         """Let the next flush observe the sessions that hold publishers, also if their clients are silent."""
         sessions = self._table.sessions
@@ -225,7 +230,8 @@ class PromptSubscribers:
         if session.lag is not None and session.lag.window:
             messages = min(messages, max(QUEUED_WINDOWS * session.lag.window, QUEUED_MIN))
         unsent, unsent_bytes = session.queue.unsent()
-        return unsent - min(messages, size * unsent // (unsent_bytes or 1)) // 2
+        # One always fits, or the publisher of a large file would wait until the last of a fleet has had its turn.
+        return unsent - max(min(messages, size * unsent // (unsent_bytes or 1)) // 2, min(unsent, 1))
 
     def _is_moving(self, session: Session) -> bool:
         """Return whether a session lacks its connection because the broker moves it."""

@@ -16,6 +16,7 @@ client holds it back as if it had just refused it. Skipping it instead would bre
 flags and the client's cumulative acknowledgements rely.
 """
 
+import sys
 from bisect import bisect
 from collections import deque
 from collections.abc import Collection, Iterable
@@ -200,6 +201,11 @@ class DeliveryProgress:
         return self._used < self.window and (not self.flight or self._used_bytes < self.flow.flight_bytes)
 
     @property
+    def used_bytes(self) -> int:
+        """The bytes that count against `flow.flight_bytes`."""
+        return self._used_bytes
+
+    @property
     def usable_window(self) -> int:
         """The window, or the slots in use if they have reached the limit in bytes."""
         return self.window if self.has_credit else self._used
@@ -227,12 +233,15 @@ class DeliveryProgress:
         if self.window:
             self.ready = deque(sorted([*self.ready, *positions]))
 
-    def take(self, end: int, guard: Guard | None, withheld: list[OwedNotification]) -> list[NotifyBatch]:
+    def take(
+        self, end: int, guard: Guard | None, withheld: list[OwedNotification], most_bytes: int = sys.maxsize
+    ) -> list[NotifyBatch]:
         """Return the notifications that may be sent now, one batch per frame, and mark them as in flight.
 
         Args:
             end: The last position that may be sent.
             withheld: Receives the notifications that the guard rejects.
+            most_bytes: The notification that reaches this many bytes is the last.
         """
         out: list[NotifyBatch] = []
         entries: list[OwedNotification] = []
@@ -247,6 +256,7 @@ class DeliveryProgress:
         if len(queue.settled) and queue.settled.below(self.sent) >= self._config.unsettled_ranges:
             end = min(end, self.sent)
         self._skipped.sort()
+        limit_bytes = min(self.flow.flight_bytes, self._used_bytes + most_bytes)  # for `_used_bytes`
         while ready and self._used < self.window:  # each iteration takes a range of positions
             position = ready[0]
             run = queue.entries.slice(position, max(min(self.window - self._used, end + 1 - position, RUN_MAX), 1))
@@ -254,7 +264,7 @@ class DeliveryProgress:
                 ready.popleft()
                 continue
             # Only what is on disk is sent. Stop instead of skipping, to keep the order.
-            if position > end or position in queue.unstored or (flight and self._used_bytes >= self.flow.flight_bytes):
+            if position > end or position in queue.unstored or (flight and self._used_bytes >= limit_bytes):
                 break
             # The role may have changed since this was queued. Of a split message, some readings may still be allowed.
             if guard is not None and not _admits(guard, run[0]):
@@ -277,14 +287,14 @@ class DeliveryProgress:
             cost = sum(sizes)
             if len(run) > 1 and (
                 size + cost > self._frame_bytes
-                or self._used_bytes + cost > self.flow.flight_bytes
+                or self._used_bytes + cost > limit_bytes
                 or self.deliveries  # refused ones are sent out of order
                 or ready[len(run) - 1] != run[-1].position
                 or guard is not None
                 or queue.unstored
                 or any(map(_facts, run))
             ):
-                del run[self._sendable(run, guard, self._frame_bytes - size) :]
+                del run[self._sendable(run, guard, self._frame_bytes - size, limit_bytes - self._used_bytes) :]
                 del sizes[len(run) :]
                 cost = sum(sizes)
             for one in sizes:
@@ -303,9 +313,9 @@ class DeliveryProgress:
             self._spare_next()
         return out
 
-    def _sendable(self, run: list[OwedNotification], guard: Guard | None, frame_bytes: int) -> int:
+    def _sendable(self, run: list[OwedNotification], guard: Guard | None, frame_bytes: int, flight_bytes: int) -> int:
         """Return how many notifications of a range fit into one frame and may be sent. The first one may."""
-        size, flight_bytes, has_facts = 0, self.flow.flight_bytes - self._used_bytes, run[0].facts is not None
+        size, has_facts = 0, run[0].facts is not None
         for at, (one, position) in enumerate(zip(run, self.ready, strict=False)):
             if at and (
                 position != one.position

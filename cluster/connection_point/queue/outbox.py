@@ -32,6 +32,7 @@ publisher waits for a notification that will be dropped. A changed policy applie
 the notifications of closed subscriptions without counting them as drops.
 """
 
+import sys
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -594,12 +595,12 @@ class MemoryQueue(SessionQueue):
     def consume(self, upto: int) -> bool:
         return self.flight.consume(upto)
 
-    def take(self, upto: int | None = None) -> list[Chunk]:
+    def take(self, upto: int | None = None, most_bytes: int = sys.maxsize) -> list[Chunk]:
         """Dequeue as many notifications as the credit allows, one chunk per frame, and count them as sent.
 
-        With `upto`, those behind that position stay queued.
+        With `upto`, those behind that position stay queued. The notification that reaches `most_bytes` is the last.
         """
-        is_plain = upto is None and self._sieve is None
+        is_plain = upto is None and self._sieve is None and self._fresh_bytes <= most_bytes
         if fast_paths.ENABLED and self._fresh and not self._queue and is_plain and self._fits_one_frame():
             # Fast path for a client that keeps up: one frame is cheaper for both sides than one per push.
             chunk = joined([entry.chunk for entry in self._fresh])
@@ -612,7 +613,7 @@ class MemoryQueue(SessionQueue):
         group_size: int | None = None  # bytes of the last group; None if it cannot be extended
         while self._queue or self._fresh:
             credit = self.flight.credit
-            if credit <= 0:
+            if credit <= 0 or most_bytes <= 0:
                 break
             # Entries in `_queue` are older than those in `_fresh`. A fresh entry that is sent here never meets an
             # overflow policy.
@@ -627,8 +628,11 @@ class MemoryQueue(SessionQueue):
             # At least one notification is taken, or an oversized one would block the queue for ever.
             if size > self._frame_bytes:
                 count = min(count, max(1, self._fitting_frame(chunk)))
+            if size > most_bytes:
+                count = min(count, int(np.searchsorted(np.cumsum(chunk.costs()), most_bytes)) + 1)
             chunk, rest = chunk.split(count) if count < len(chunk) else (chunk, None)
             self._leave(entry, rest)
+            most_bytes -= chunk.size
             self.flight.add(len(chunk), chunk.size)
             self.taken += len(chunk)
             alone = entry.strictness != _LATEST  # conflated entries are single notifications, so they are merged

@@ -173,6 +173,11 @@ class Initial:
                 return True
         return False
 
+    def buffered(self) -> tuple[int, int]:
+        """Return the number of the results that are buffered, and the bytes of their payloads."""
+        sizes = [len(one.payload) for part in self.parts.values() for one in part.buffer]
+        return len(sizes), sum(sizes)
+
     def take(
         self,
         most: int,

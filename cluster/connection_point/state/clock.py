@@ -14,6 +14,7 @@ class Clock:
     round_us: int = 0
     """The monotonic time at which the latest round ended, without `stalled_us`."""
     turn_us: int = 0  # `RoundEnded.turn_us`
+    unwritten_bytes: int = 0  # `RoundEnded.unwritten_bytes`
     unread_us: int = 0  # `Tick.unread_us`
     is_busy: bool = False  # `Tick.is_busy`
     stalled_us: int = 0  # the total of this process's stalls

@@ -20,7 +20,7 @@ def masked(opcode, data, *, fin=True):
 def logged_in(message_bytes=1 << 20):
     web = WebSocket([], message_bytes, is_local=False)
     web.received(REQUEST)
-    web.send(b"CONNACK")
+    web.message([b"CONNACK"])
     web.to_send()
     return web
 
