@@ -300,11 +300,12 @@ class DurableSession(SessionQueue):
         """Remove the unsent notifications of closed subscriptions. `live[n]` is True if subscription n is open.
 
         Returns their number, without the copies of retained messages for a repeated MQTT SUBSCRIBE. The next SUBSCRIBE
-        replaces those, so they are no loss.
+        replaces those, so they are no loss. Nor is the result that only marks the end of a subscription.
         """
         is_mqtt = self.mqtt is not None
         removed = self.settlement.purge_closed(live, keeps_redeliveries=bool(self.mqtt and self.mqtt.closed))
-        return sum(not (is_mqtt and one.given and one.numbers[0] & FETCHER_BIT) for one in removed)
+        messages = (one for one in removed if one.facts is None or one.facts.what != "ended")
+        return sum(not (is_mqtt and one.given and one.numbers[0] & FETCHER_BIT) for one in messages)
 
     @property
     def redelivered_for(self) -> Collection[int]:

@@ -186,6 +186,18 @@ async def test_every_deletion_of_unread_notifications_is_counted(caplog):
         assert "away: the previous session has expired with 20 unread notifications" in caplog.text
 
 
+@simulated
+async def test_the_end_of_a_subscription_does_not_count_as_unread():
+    async with LocalCluster() as local, local.connect("lab", durable=True, receive_window=1) as client:
+        other, brief = await client.subscribe("n >= 0"), await client.subscribe("n < 0", lifetime=1)
+        await publish(local, range(1))  # fills the window, so that the end stays in the queue
+        await asyncio.sleep(1.5)
+        await brief.close()
+        await asyncio.sleep(0.1)
+        assert gauge(local, "unread_unsubscribed") == 0
+        await anext(other)
+
+
 @pytest.mark.parametrize("awaits", [True, False])
 @simulated
 async def test_a_setting_releases_the_publishers_of_an_absent_reader(awaits):
