@@ -5,7 +5,7 @@ holder pays depends on what the pool contains.
 
 **Messages can be dropped** (`Holdings`). A holder is *large* if it has at least an equal share: the pool divided by the
 users who hold something, and that by its user's holders. A full pool always has a large holder, and only those pay. The
-largest user goes first, and its holders in the order of their `Standing`.
+largest user goes first, and its holders in the order of their `Standing`. `overflow` chooses among stored records.
 
 **State cannot be taken back** without a wrong result (`may_take`, `Quota`), so the largest holder pays by being
 refused. Anybody may use a pool up to its limit, because a whole fleet may log in as one user. Beyond the limit lies a
@@ -16,6 +16,7 @@ half of the reserve by the same rule, whoever their user is, so that a runaway d
 """
 
 from collections import Counter, defaultdict
+from collections.abc import Hashable, Sequence
 from enum import Enum, auto
 from heapq import heapify, heappop, heappush
 from math import inf
@@ -154,6 +155,23 @@ class Holdings:
             if (ranking := self._droppers.get((user, standing))) and self.is_large(holder := ranking.largest(), limit):
                 candidates.append((weight * self._holdings[holder].amount, holder))
         return max(candidates)[1] if candidates else None
+
+
+def overflow(records: Sequence[tuple[Hashable, Hashable, int]], limit: int) -> set[int]:
+    """Return the indexes of the records that must go so that the others fit, given as (user, client, size) by age.
+
+    The largest user loses the oldest records of its largest client, and so on.
+    """
+    # Fill the pool from the other side. A record's *depth* is its size plus that of the records that its client, or in
+    # the second pass its user, would rather keep.
+    order = list(reversed(range(len(records))))
+    for owner in (1, 0):
+        totals, depths = Counter[Hashable](), {}
+        for index in order:
+            totals[records[index][owner]] += records[index][2]
+            depths[index] = totals[records[index][owner]]
+        order.sort(key=depths.__getitem__)
+    return {index for index in order if (limit := limit - records[index][2]) < 0}
 
 
 def with_reserve(limit: int) -> int:

@@ -1,7 +1,6 @@
-"""Reads dead letters from their JSON lines, and finds those that have not been resent and those to keep."""
+"""Reads dead letters from their JSON lines, and finds those that have not been resent."""
 
-from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Annotated, Any
 
 import msgspec
@@ -51,19 +50,14 @@ def resent_line(letter: Letter) -> bytes:
     return msgspec.json.encode(marker)
 
 
-def fair_share(lines: Sequence[bytes], limit_bytes: int) -> list[bytes]:
-    """Return the lines that fit into a limit, in order. Only the clients with the most bytes lose any, oldest first."""
-    sizes: Counter[bytes] = Counter()
-    depths = {}  # for each line, the size of its client's lines from there on
-    for index, line in reversed(list(enumerate(lines))):
-        client = line[: line.find(AFTER_CLIENT_ID) + 1]
-        depths[index] = sizes[client] = sizes[client] + len(line) + 1
-    kept = []
-    for index in sorted(depths, key=depths.__getitem__):  # every client's newest lines come first
-        limit_bytes -= len(lines[index]) + 1  # with its newline
-        if limit_bytes >= 0:
-            kept.append(index)
-    return [lines[index] for index in sorted(kept)]
+def head_of(line: bytes) -> bytes:
+    """Return the start of a line, up to the end of its client id."""
+    return line[: line.find(AFTER_CLIENT_ID) + 1]
+
+
+def client_in(head: bytes) -> str:
+    """Return the client id in the result of `head_of`, with its JSON escapes."""
+    return head.removeprefix(b'{"client_id":"').removesuffix(b'",').decode(errors="replace")
 
 
 def pending_letters(lines: Iterable[bytes]) -> list[bytes]:

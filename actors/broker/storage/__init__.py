@@ -18,6 +18,7 @@ store_calls           runs the coordinator's calls to the store off its event lo
 session_stores        selects the store of a connection point's durable sessions, retained messages and dead letters
 session_store         the sessions in SQLite
 dead_letter_files     the dead letters beside a SQLite file
+dead_letter_limit     chooses the dead letters to delete at their limit
 postgres_sessions     the sessions in PostgreSQL
 session_tables        the tables and rows that both stores have
 session_log           decides what a commit writes to the log, and when the tables get a checkpoint

@@ -10,8 +10,9 @@ from pathlib import Path
 
 from actors.broker.storage.commit_records import CommitRecord, delete_records, read_record, record_content
 from actors.broker.storage.damage import read_checked
+from actors.broker.storage.dead_letter_limit import Excess
 from cluster.helpers.files import Stamp, replace_file, stamp_of, sync_file, sync_folder
-from cluster.wire.dead_letters import fair_share
+from cluster.wire.dead_letters import head_of
 
 
 def dead_letters_path(directory: Path, slot: int) -> Path:
@@ -62,11 +63,13 @@ class DeadLetters:
     def _rotate(self) -> None:
         older, newer = self._path.with_name(f"{self._path.name}.1"), self._path.read_bytes()
         lines = [line for content in (read_checked(older) or b"", newer) for line in content.split(b"\n")[:-1]]
-        kept = b"".join([line + b"\n" for line in fair_share(lines, max(self._limit, len(newer)))])
+        excess = Excess([(head_of(line), len(line) + 1) for line in lines], max(self._limit, len(newer)))
+        kept = b"".join([line + b"\n" for index, line in enumerate(lines) if index not in excess.indexes])
         delete_records(self._path, older)
         if kept == newer:  # renaming needs no free space
             self._path.replace(older)
         else:
             replace_file(older, kept)
             self._path.unlink()
+        excess.log_deletion()
         read_checked(older)  # writes its commit record

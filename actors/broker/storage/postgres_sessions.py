@@ -22,6 +22,7 @@ import msgspec
 
 from actors.broker.storage.checksums import Row, Table
 from actors.broker.storage.database import WITH_LOG, Fenced, StoreError
+from actors.broker.storage.dead_letter_limit import Excess
 from actors.broker.storage.postgres import Ownership, Postgres, Statement
 from actors.broker.storage.segment_conversion import conversion_steps
 from actors.broker.storage.session_log import Commit, SessionLog, replay
@@ -52,19 +53,10 @@ CLOSE_S = 5.0
 _RESOURCE = "the sessions of connection point"
 _DEAD_LETTERS = Table("dead_letters", ("upto",), ("line",))
 """`upto` is the total size of the slot's dead letters up to the end of the line, like an offset in a file."""
-_KEEP_FAIR_SHARE = """
-DELETE FROM dead_letters WHERE slot = %s AND upto = ANY(ARRAY(
-    SELECT upto FROM (
-        SELECT upto, sum(size) OVER (ORDER BY depth, upto DESC) AS total FROM (
-            SELECT upto, size, sum(size) OVER (PARTITION BY client ORDER BY upto DESC) AS depth FROM (
-                SELECT upto, length(line) + 1 AS size, substr(line, 1, position(%s IN line)) AS client
-                FROM dead_letters WHERE slot = %s
-            ) AS sizes
-        ) AS depths
-    ) AS totals WHERE total > %s
-))"""
-"""Deletes the dead letters beyond a limit, like `cluster.wire.dead_letters.fair_share`. A line's `depth` is its size
-plus that of its client's newer lines. The least deep are kept, so the clients with the most bytes lose their oldest."""
+_LETTER_HEADS = """
+SELECT upto, substr(line, 1, position(%s IN line)), length(line) + 1 FROM dead_letters WHERE slot = %s ORDER BY upto"""
+"""Selects each dead letter's `head_of` and size."""
+_DELETE_LETTERS = "DELETE FROM dead_letters WHERE slot = %s AND upto = ANY(%s::bigint[])"
 
 _TEXT = {"publisher", "filter", "policy"}
 _BYTES = {"state", "deliveries", "instance", "normal_form", "entries", "block", "key", "record", "payload", "line"}
@@ -215,16 +207,20 @@ class PostgresSessions:
             statements.append(self._delete_old_publishers(changes.used[TOOK]))
         if is_opening:
             statements.append((_DELETE_ORPHANS, (self._slot,)))
-        upto = self._letters_end
+        upto, excess = self._letters_end, None
         if letters := changes.dead_letters:
             _, *ends = accumulate((len(line) + 1 for line in letters), initial=upto)
             rows, upto = list(zip(ends, letters, strict=True)), ends[-1]
             limit = self._letters_limit
             if (upto - 1) // limit > (self._letters_end - 1) // limit:  # as often as a file is rotated
-                statements.append((_KEEP_FAIR_SHARE, (self._slot, AFTER_CLIENT_ID, self._slot, limit)))
+                stored = self._postgres.run((_LETTER_HEADS, (AFTER_CLIENT_ID, self._slot)))
+                excess = Excess([(head, size) for _, head, size in stored], limit)
+                statements.append((_DELETE_LETTERS, (self._slot, [stored[at][0] for at in sorted(excess.indexes)])))
             statements += self._statements(_upsert_sql(_DEAD_LETTERS), _DEAD_LETTERS, _DEAD_LETTERS.columns, rows)
         self._ownership.write(*statements, *self._log_statements(commit))
         self._used, self._letters_end = changes.used, upto
+        if excess is not None:
+            excess.log_deletion()
 
     def _log_statements(self, commit: Commit) -> Iterator[Statement]:
         if commit.ends_log:

@@ -1,6 +1,7 @@
 """A slot's sessions read back as they were written, exactly once, by one owner at a time."""
 
 import random
+import re
 import sqlite3
 import threading
 from contextlib import closing
@@ -106,16 +107,29 @@ def test_the_oldest_dead_letters_are_deleted_at_the_limit(config):
     assert read_dead_letters(config) == letters[-16:]
 
 
-def test_a_flood_of_dead_letters_evicts_only_its_own(config):
-    def letters(client_id, count):
-        entries = [
-            SimpleNamespace(position=n, run=("p", 1, 1), sequence=n, numbers=b"", payload=b"\x80", facts=None)
-            for n in range(count)
-        ]
-        return [dead_letter(client_id, entry, 1, "rejected", "") for entry in entries]
+def letters_of(client_id, count):
+    entries = [
+        SimpleNamespace(position=n, run=("p", 1, 1), sequence=n, numbers=b"", payload=b"\x80", facts=None)
+        for n in range(count)
+    ]
+    return [dead_letter(client_id, entry, 1, "rejected", "") for entry in entries]
 
+
+def test_the_dead_letters_of_one_users_many_clients_evict_only_their_own_and_that_is_logged(config, caplog):
     config = replace(config, durable=replace(config.durable, dead_letter_bytes=4096))
-    few, flood = letters("hook", 10), letters("table", 200)
+    few, flood = letters_of("bob/hook", 10), [line for n in range(200) for line in letters_of(f"ana/{n:03}", 1)]
+    with opened(config, 0, 1) as store:
+        for line in few + flood:
+            store.write([DeadLetter(line)])
+    kept = read_dead_letters(config)
+    assert kept == few + flood[10 - len(kept) :]
+    counts = re.findall(r"(\d+) records of dead letters were deleted .* for 'ana/", caplog.text)
+    assert sum(map(int, counts)) == 210 - len(kept)
+
+
+def test_a_flood_of_dead_letters_evicts_only_its_own(config):
+    config = replace(config, durable=replace(config.durable, dead_letter_bytes=4096))
+    few, flood = letters_of("hook", 10), letters_of("table", 200)
     for incarnation, part in enumerate([few, flood[:100], flood[100:]]):
         with opened(config, 0, incarnation) as store:
             for at in range(0, len(part), 5):
