@@ -317,7 +317,7 @@ class Gathering:
                 self._dispatch(ClientReads(rests))
             self._fit_turn(count, (perf_counter_ns() - began_ns) // 1000)
         self._is_behind = bool(self._waiting) and self._turn_reads < TURN_READS
-        if self._waiting or (self.backlog.reads and self._next_in_backlog()):
+        if self._waiting or (reads and self.backlog.reads and self._next_in_backlog()):
             self._dispatch_soon()
         elif self.backlog.reads:  # an event loop that does not sleep keeps the GIL from the thread that commits
             self._start_round(1)

@@ -105,14 +105,17 @@ class Backlog:
         return max(now_us - next(iter(self.reads.values())).now_us, 1) if self.reads else 0
 
     def take_batch(self, connections: Collection[int], count: int, size: int, now_us: int) -> list[ClientBytes]:
-        """Give up to `count` of these waiting clients their turn, until they have passed on about `size` bytes."""
-        ready = self._by_line(connections)
-        fractions = self._fractions(ready)
+        """Give up to `count` of these waiting clients their turn, until they have passed on about `size` bytes.
+
+        The other waiting clients are skipped for their subscribers' sake. If a whole line is skipped, its part stays
+        unused, because the deliveries to those subscribers need that time.
+        """
+        ready, fractions = self._by_line(connections), self._fractions()
         parts = {line: max(int(size * fraction), 1) for line, fraction in fractions.items()}
         # If all lines are in debt, skip the batches in which none of them could pass anything on.
-        batches = 1 + min(line.debt // part for line, part in parts.items())
+        batches = 1 + min(line.debt // part if line in ready else 0 for line, part in parts.items())
         # List the clients first, because a turn can move one to another line.
-        turns = {line: list(islice(ready[line], max(int(count * part), 1))) for line, part in fractions.items()}
+        turns = {line: list(islice(own, max(int(count * fractions[line]), 1))) for line, own in ready.items()}
         taken: list[ClientBytes] = []
         unused = 0
         for line in self._lines:
@@ -135,12 +138,11 @@ class Backlog:
             lines.setdefault(self._clients[connection].line, []).append(connection)
         return lines
 
-    def _fractions(self, ready: Mapping[_Line, Collection[int]]) -> dict[_Line, float]:
+    def _fractions(self) -> dict[_Line, float]:
         """Return the fraction of a batch for each line that has clients."""
-        weights = dict.fromkeys(ready, 1.0)
-        if self._sdk in ready and self._mqtt in ready:
-            of_sdk = len(ready[self._sdk]) / (len(ready[self._sdk]) + len(ready[self._mqtt]))
-            weights[self._sdk] = min(max(of_sdk, LEAST_FRACTION), 1 - LEAST_FRACTION)
+        weights = {line: 1.0 for line in self._lines if line.connections}
+        if (sdk := len(self._sdk.connections)) and (mqtt := len(self._mqtt.connections)):
+            weights[self._sdk] = min(max(sdk / (sdk + mqtt), LEAST_FRACTION), 1 - LEAST_FRACTION)
             weights[self._mqtt] = 1 - weights[self._sdk]
         total = sum(weights.values())
         return {line: weight / total for line, weight in weights.items()}

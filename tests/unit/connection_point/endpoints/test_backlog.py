@@ -85,6 +85,16 @@ def test_sdk_and_mqtt_clients_each_get_at_least_a_quarter(mqtt, sdk, fraction, f
     assert storm.fraction(range(mqtt, mqtt + sdk), 60_000_000) == pytest.approx(fraction, abs=0.05)
 
 
+def test_a_line_that_waits_for_its_subscribers_leaves_them_its_part():
+    storm = Storm()
+    storm.join(range(100))
+    storm.join([100], is_mqtt=False)
+    storm.run(1_000_000)
+    storm.backlog.add(ClientBytes(100, bytes(BATCH_BYTES), storm.now_us), is_mqtt=False)
+    (read,) = storm.backlog.take_batch([100], 256, BATCH_BYTES, storm.now_us)
+    assert len(read.data) == BATCH_BYTES // 4
+
+
 def test_a_line_in_debt_does_not_wait_if_no_other_has_clients():
     storm = Storm()
     storm.join([0], is_mqtt=False, packet_bytes=1_000_000)
