@@ -1,10 +1,12 @@
 """Sessions that move together take each of their messages along once."""
 
+from collections import Counter
+
 import pytest
 
 from cluster.config import Flow
 from cluster.connection_point import channel
-from cluster.connection_point.migration import client_moves, handover
+from cluster.connection_point.migration import client_moves, durable_cargo, handover, memory_cargo
 from cluster.messages import ClientClosed, ClientConnected, ClientPassable, PassClient, Relay
 from cluster.mqtt.packets import PubackPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.testing import LocalCluster
@@ -171,7 +173,29 @@ async def test_a_donor_exports_no_more_than_its_channel_can_take(monkeypatch):
         await check_arrival(local, 5, SIZE)
 
 
-def test_clean_sessions_share_a_queued_message_after_their_move():
+@pytest.fixture
+def cuts_by_tick(monkeypatch):
+    counts, send = Counter(), handover.Handovers._send
+
+    def count(handovers, one):
+        counts[handovers._clock.now_ms] += 1
+        send(handovers, one)
+
+    monkeypatch.setattr(handover.Handovers, "_send", count)
+    return counts
+
+
+@simulated
+async def test_fewer_sessions_move_per_tick_if_their_queues_are_long(monkeypatch, cuts_by_tick):
+    monkeypatch.setattr(durable_cargo, "NOTIFICATIONS_AT_ONCE", 1)
+    async with LocalCluster(connection_points=2) as local:
+        await broadcast(local, handover.PER_TICK // 2, 1)
+        await local.admin.scale(connection_points=1)
+        assert list(cuts_by_tick.values()) == [2] * (len(NAMES) // 2)
+
+
+def test_clean_sessions_move_at_the_pace_of_their_bytes_and_then_share_a_queued_message(monkeypatch, cuts_by_tick):
+    monkeypatch.setattr(memory_cargo, "BYTES_AT_ONCE", SIZE // 70)  # each queue takes over half of a tick's cuts
     site, passed = Site(flow=Flow(flight_bytes=1000)), []
     assembly, (first, second) = site.assembly, site.assembly.connection_points()
     devices = [site.device(name, slot=1) for name in NAMES]
@@ -185,6 +209,7 @@ def test_clean_sessions_share_a_queued_message_after_their_move():
     donor = assembly.roles[second].machine.parts
     donor.client_moves.move(list(donor.table.sessions.values()), first.slot, "")
     site.run_until(lambda: len(passed) == len(NAMES))
+    assert max(cuts_by_tick.values()) == 2
     by_number = {one.socket[1]: one for one in devices}
     for order in passed:
         by_number[order.connection].socket = first, 900 + order.connection
