@@ -100,7 +100,7 @@ def take_over(
     progress = session.progress
     progress.deliveries = decode_deliveries(deliveries)
     progress.retries = state.retries or NO_DICT
-    progress.has_unsaved_counts = True
+    progress.has_unsaved_counts = bool(progress.deliveries)
     progress.sent = max((state.sent, *progress.deliveries))
     progress.inherited_upto = state.next_position - 1
     # What was queued here counts as a live match only if it survives the deduplication below.
