@@ -22,7 +22,7 @@ def outcome_of(capsys, case, broker, *options):
 
 
 @pytest.mark.full(after=1)
-@pytest.mark.parametrize("case", ["file", "file-kill", "offline", "one-at-a-time", "uploads"])
+@pytest.mark.parametrize("case", ["file", "file-kill", "offline", "one-at-a-time", "forgotten", "uploads"])
 def test_kittiwake_passes_the_case(case, capsys):
     outcome = outcome_of(capsys, case, "kittiwake")
     assert outcome.failure is None
