@@ -84,6 +84,8 @@ class Upload:
     size: int
     missing: int
     """The bytes that have not arrived."""
+    cost: int
+    """The bytes to reserve, which is what the pool will count for the publication."""
     stage: Stage = Stage.BLOCKED
     part_began_ms: int = 0
     """While READING, when the time for the next part began."""
@@ -123,7 +125,8 @@ class Uploads:
                 return
             self._complete(upload)
         if (size := sender.announced_bytes) > self._floor_bytes and self._is_open(sender):
-            self.incomplete[number] = Upload(sender, size, sender.missing_bytes)
+            cost = size * 4 // 3 if sender.connection.is_mqtt else size  # a binary payload is carried in base64
+            self.incomplete[number] = Upload(sender, size, sender.missing_bytes, cost)
             self.request(number)
         elif upload is not None:
             sender.set_awaiting(False)  # bytes that had been read before the pause can complete a packet
@@ -144,7 +147,7 @@ class Uploads:
         if upload.sender.is_ready:
             self._queue(upload)
             clients = self._credit.publishers + len(self.incomplete)
-            if upload.size <= self._reservations.limit // clients:
+            if upload.cost <= self._reservations.limit // clients:
                 self.admit_now(number)
             else:
                 self._admit_next()
@@ -152,7 +155,7 @@ class Uploads:
 
     def _queue(self, upload: Upload) -> None:
         upload.stage = Stage.QUEUED
-        self._reservations.request(upload, upload.sender.connection.permission.user, upload.size)
+        self._reservations.request(upload, upload.sender.connection.permission.user, upload.cost)
 
     def admit_now(self, number: int) -> None:
         """Admit a connection's waiting upload, if it has one, even if the pool is full."""

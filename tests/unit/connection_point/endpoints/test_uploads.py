@@ -28,10 +28,10 @@ from tests.support.cluster.connection_point import publish
 
 HOME, FORWARDER = Peer(CONNECTION_POINT, 0), Peer(CONNECTION_POINT, 1)
 TICK_MS, READ_BYTES = 250, 4000
-SIZE, POOL_BYTES = 45_000, 100_000
+SIZE, POOL_BYTES = 45_000, 130_000
 """The pool has space for two uploads."""
-MQTT_UPLOAD = encode(PublishPacket("camera", b"x" * SIZE, 1, packet_id=1), 4)
-SDK_UPLOAD = encode_frame(publish(1, topic="camera", picture="x" * SIZE))
+MQTT_UPLOAD = encode(PublishPacket("camera", b"\xff" * SIZE, 1, packet_id=1), 4)
+SDK_UPLOAD = encode_frame(publish(1, topic="camera", picture="x" * (SIZE * 4 // 3)))
 PROTOCOLS = pytest.mark.parametrize("protocol", ["mqtt", "sdk"])
 PLACES = pytest.mark.parametrize("is_forwarded", [False, True], ids=["local", "forwarded"])
 
@@ -189,7 +189,7 @@ def test_a_packet_within_the_equal_share_does_not_wait():
     site.stall()
     camera, sensor = site.login("mqtt"), site.login("mqtt")
     site.send(camera, MQTT_UPLOAD)
-    site.send(sensor, encode(PublishPacket("sensor", b"x" * (POOL_BYTES // 5), 1, packet_id=1), 4))
+    site.send(sensor, encode(PublishPacket("sensor", b"x" * (POOL_BYTES // 6), 1, packet_id=1), 4))
     assert (site.is_acknowledged(camera), site.is_acknowledged(sensor)) == (False, True)
 
 

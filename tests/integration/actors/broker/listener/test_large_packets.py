@@ -22,7 +22,7 @@ CAMERAS = 4
 @contextlib.asynccontextmanager
 async def full_pool(context=None, **sections):
     """Run a cluster whose pool is reserved by a stalled sender. Yield it, its MQTT port, and that sender's socket."""
-    async with sockets(mqtt=MqttSettings(port=0), flow=Flow(publish_pool_bytes=600_000), **sections) as cluster:
+    async with sockets(mqtt=MqttSettings(port=0), flow=Flow(publish_pool_bytes=800_000), **sections) as cluster:
         (address,) = [row["mqtt_address"] for row in cluster.coordinator.status()["members"] if row["mqtt_address"]]
         port = int(address.rpartition(":")[2])
         _, stalled = await asyncio.open_connection(LOOPBACK, port, ssl=context)
