@@ -165,6 +165,7 @@ class Parts:
         retained = self.retained = RetainedService(
             slot=slot, incarnation=incarnation, config=config, send=channel.send, journal=journal
         )
+        retained.searches.is_congested = channel.is_congested
         rule_runner.retained_fills = retained.store.fills
         retained.searches.rename_imitations = imitations.stored
         forwarder = self.forwarder = Forwarder(out)

@@ -22,6 +22,7 @@ from cluster.users.permission import Permission
 from cluster.users.publishing_rights import MALFORMED
 from cluster.wire.content import take_content
 from cluster.wire.origin import ORIGIN_CLUSTER
+from cluster.wire.pieces import once_if_large
 from cluster.wire.reserved import GATEWAY_STAMPS
 from cluster.wire.results import (
     ALARM_RESULTS,
@@ -44,6 +45,9 @@ _encode = msgspec.msgpack.Encoder().encode
 def may_imitate(publications: bytes, publisher: str = "") -> bool:
     """Return whether any of these concatenated publications can be an imitation, without decoding them."""
     return _MARKER in publications and not publisher.startswith(PUBLISHER_PREFIX)
+
+
+_has_marker = once_if_large(may_imitate)
 
 
 class Imitations:
@@ -87,7 +91,7 @@ class Imitations:
 
     def stored(self, publication: bytes, publisher: str, form: NormalForm) -> bytes:
         """Rename the imitations in a stored publication that matches a filter. Return no bytes if it then does not."""
-        if not may_imitate(publication, publisher):
+        if publisher.startswith(PUBLISHER_PREFIX) or not _has_marker(publication):
             return publication
         rename = self.renamed_split if is_split(publication) else self.renamed
         renamed = rename(publication, publisher, self._permission_of(publisher))

@@ -4,6 +4,8 @@ A piece of at least LARGE_BYTES is *large*. It stays a separate object on its wh
 pieces between two large ones are joined.
 """
 
+from collections.abc import Callable
+from functools import lru_cache, wraps
 from itertools import groupby
 from typing import Final, cast
 from weakref import WeakValueDictionary
@@ -39,6 +41,20 @@ def shared(data: bytes) -> bytes:
     if found is None or found != data:
         found = _in_use[hash(data)] = _SharedBytes(data)
     return cast("bytes", found)
+
+
+def once_if_large[T](examine: Callable[[bytes], T]) -> Callable[[bytes], T]:
+    """Remember a function's results for the last large publications, which would be read again for each receiver.
+
+    The callers share a result, and must not change it.
+    """
+    remembered = lru_cache(maxsize=2)(examine)
+
+    @wraps(examine)
+    def examined(publication: bytes) -> T:
+        return examine(publication) if len(publication) < LARGE_BYTES else remembered(publication)
+
+    return examined
 
 
 def join_small(pieces: list[bytes]) -> list[bytes]:

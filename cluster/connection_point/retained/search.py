@@ -8,12 +8,15 @@ from cluster.connection_point.retained.store import OVERHEAD_BYTES, RetainedStor
 from cluster.language import normal_matches
 from cluster.language.normal import NormalForm
 from cluster.messages import RetainedPublication
+from cluster.wire.pieces import once_if_large
 from cluster.wire.split import READINGS, readings_in
 
 SORTED_MAX = 2_000
 """The most candidate ids that a search sorts. More are picked from the store's sorted ids, at about 0.1 µs per id."""
 IDS_PER_LOOK = 16
 """Selecting this many candidates costs about as much as evaluating a small filter once."""
+
+_attributes_of = once_if_large(attributes_of)
 
 
 class RetainedSearch:
@@ -66,7 +69,7 @@ class RetainedSearch:
             count += 1
             self._looks_left -= 1
             self.after = entry_id
-            attributes = attributes_of(entry.payload)
+            attributes = _attributes_of(entry.payload)
             if READINGS in attributes:
                 readings = readings_in(attributes)
                 count += len(readings)

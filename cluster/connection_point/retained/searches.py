@@ -2,8 +2,12 @@
 
 Searches share a scan budget in each round, so that a large one does not delay live traffic. The budget is counted in
 *looks*: one look tests a small filter on one retained message, and takes about 5 µs.
+
+The channel to another connection point copies what it is given. A page with a large message therefore waits here until
+the channel can take it, because a whole fleet may be asking for the same file.
 """
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 
@@ -23,6 +27,7 @@ from cluster.language.inputs import extra_work
 from cluster.language.normal import NormalForm
 from cluster.messages import FindRetained, FoundRetained, RetainedPublication
 from cluster.messages.retained import RetainedSearches
+from cluster.wire.pieces import LARGE_BYTES, once_if_large
 
 LOOKS = 200  # the budget of one round
 DIRECT_LOOKS = 8
@@ -41,6 +46,8 @@ PAGE_LOOKS = 20_000
 type Asker = tuple[int, int]
 """(session number, subscription number)."""
 
+_first_copy: Callable[[bytes], bytes] = once_if_large(lambda payload: payload)
+
 
 class Searches:
     """Requests pages for this connection point's subscriptions, and produces the pages that its peers request."""
@@ -54,11 +61,15 @@ class Searches:
         self.severities: dict[str, str] = {}  # of the named conditions, by publisher
         self.rename_imitations: Callable[[bytes, str, NormalForm], bytes] = lambda publication, *_: publication
         """`Imitations.stored`, for the readings that imitate a condition which was defined after they were retained."""
+        self.is_congested: Callable[[int], bool] = lambda slot: False
+        """`PeerChannel.is_congested`."""
         self._queries: dict[int, tuple[Asker, Initial, int]] = {}  # by request id; the int is the peer's slot
         self._asking: dict[Asker, Initial] = {}  # the local subscriptions whose search has started
         self._running: dict[tuple[int, int], RetainedSearch] = {}  # by (requester's slot, request id)
         self._blocked: dict[tuple[int, int], RetainedSearch] = {}  # those that wait for a publication's version
         self._unsent: dict[int, list[FindRetained | FoundRetained]] = {}  # by slot; `step` sends each as one message
+        self._large_pages: dict[int, deque[FoundRetained]] = {}  # by slot; never empty
+        self._has_yielded: set[int] = set()  # the slots whose channel has been left to others since its last large page
         self._direct_looks = LOOKS  # what `ask_more` may still scan in this round
         self._decisions = 0  # `store.decisions` when the blocked searches were last retried
         self._floors: dict[int, int] = {}  # by slot, the version below which all replacements are complete
@@ -73,6 +84,7 @@ class Searches:
         self._running.clear()
         self._blocked.clear()
         self._unsent.clear()
+        self._large_pages.clear()
         self._in_flight.clear()
 
     def restart(self) -> None:
@@ -89,6 +101,11 @@ class Searches:
                     sender, content.normal_form, content.after, content.wait_after
                 )
             case FoundRetained():
+                if _is_large(content):  # the subscriptions share it from here on
+                    page = [
+                        msgspec.structs.replace(one, payload=_first_copy(one.payload)) for one in content.publications
+                    ]
+                    content = msgspec.structs.replace(content, publications=page)
                 self._on_page(content)
             case RetainedSearches(messages):
                 for message in messages:
@@ -148,7 +165,9 @@ class Searches:
 
     @property
     def busy(self) -> bool:
-        """Whether `step` has a search to advance, a request to send or an index to build."""
+        """Whether `step` has a search to advance, a request or a page to send, or an index to build."""
+        if self._large_pages and not all(map(self.is_congested, self._large_pages)):
+            return True
         return bool(self._running or self._unsent or self._store.index.building)
 
     def step(self) -> None:
@@ -174,6 +193,19 @@ class Searches:
         while self._unsent:
             slot, messages = self._unsent.popitem()
             self._peers.send_all([slot], messages[0] if len(messages) == 1 else RetainedSearches(messages))
+        if self._large_pages:
+            self._send_large_pages()
+
+    def _send_large_pages(self) -> None:
+        """Send one on each channel that is free. Every other time, leave the channel to the forwarded clients."""
+        for slot in [slot for slot in self._large_pages if not self.is_congested(slot)]:
+            if slot not in self._has_yielded:
+                self._has_yielded.add(slot)
+                continue
+            self._has_yielded.remove(slot)
+            self._peers.send_all([slot], self._large_pages[slot].popleft())
+            if not self._large_pages[slot]:
+                del self._large_pages[slot]
 
     def _page_of(self, search: RetainedSearch) -> list[RetainedPublication]:
         page = []
@@ -193,8 +225,14 @@ class Searches:
         answer = msgspec.structs.replace(answer, waited_ms=self.now_ms - found_ms)
         if requester == self._peers.slot:
             self._on_page(answer)
+        elif _is_large(answer):
+            self._large_pages.setdefault(requester, deque()).append(answer)
         else:
             self._unsent.setdefault(requester, []).append(answer)
+
+
+def _is_large(page: FoundRetained) -> bool:
+    return any(len(one.payload) >= LARGE_BYTES for one in page.publications)
 
 
 def _search(requester: int, normal_form: bytes, after: EntryId | None, wait_after: EntryId | None) -> RetainedSearch:

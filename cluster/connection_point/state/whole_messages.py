@@ -21,6 +21,7 @@ from cluster.language.normal import NormalForm
 from cluster.messages import RetainedPublication
 from cluster.users.publishing_rights import decode_values
 from cluster.users.template import EVERYWHERE
+from cluster.wire.pieces import once_if_large
 from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, publisher_of
 
 MARK = MIXED.encode()
@@ -31,7 +32,8 @@ def without_forbidden(table: ClientTable, session: Session, chunk: Chunk, *, is_
     """Remove the whole messages that have a reading which the session may not see. A stored one may lack its mark."""
     if session.permission.unrestricted_receive and not session.is_condition:
         return chunk
-    if MARK not in chunk.payload and not (is_stored and POSITION.search(chunk.payload)):
+    has_mark = _has_mark(chunk.payload) if len(chunk) == 1 else MARK in chunk.payload
+    if not has_mark and not (is_stored and POSITION.search(chunk.payload)):
         return chunk
     kept = [at for at, payload in enumerate(chunk.payloads()) if _passes(table, session, payload)]
     return chunk if len(kept) == len(chunk) else chunk.select(np.array(kept, np.int64))
@@ -46,10 +48,19 @@ def retained_without_forbidden(
     return [one for one in retained if _passes(table, session, one.payload)]
 
 
+@once_if_large
+def _has_mark(publication: bytes) -> bool:
+    return MARK in publication
+
+
+@once_if_large
+def _may_be_whole(publication: bytes) -> bool:
+    return MARK in publication or bool(POSITION.search(publication) and derived_mixed(decode_values(publication)))
+
+
 def _passes(table: ClientTable, session: Session, publication: bytes) -> bool:
     """Return False for a whole message that must be withheld, and report it."""
-    may_be_whole = MARK in publication or (POSITION.search(publication) and derived_mixed(decode_values(publication)))
-    if not may_be_whole or _test_of(table, session)(publication):
+    if not _may_be_whole(publication) or _test_of(table, session)(publication):
         return True
     receiver = (
         repr(publisher_of(session.client_id)) if session.is_condition else f"the user {session.permission.user!r}"

@@ -7,7 +7,7 @@ import pytest
 
 from cluster.wire.codec import encode_frame
 from cluster.wire.frames import Notify, NotifyValid, Ping
-from cluster.wire.pieces import LARGE_BYTES, frame_pieces, join_small, relayed_pieces, shared
+from cluster.wire.pieces import LARGE_BYTES, frame_pieces, join_small, once_if_large, relayed_pieces, shared
 
 RUNS = [("publisher", 5, 1_700_000_000_000_000)]
 
@@ -47,6 +47,19 @@ def test_any_number_of_payloads_are_shared_while_they_are_in_use_and_then_freed(
     references = list(map(weakref.ref, held))
     held.clear()
     assert not any(reference() for reference in references)
+
+
+def test_a_large_payload_is_examined_once_and_a_small_one_each_time():
+    examined = []
+
+    @once_if_large
+    def size_of(payload):
+        examined.append(len(payload))
+        return len(payload)
+
+    sizes = [LARGE_BYTES, 1, LARGE_BYTES, 1, LARGE_BYTES + 1]
+    assert [size_of(bytes(size)) for size in sizes] == sizes
+    assert examined == [LARGE_BYTES, 1, 1, LARGE_BYTES + 1]
 
 
 def test_only_small_pieces_are_joined():

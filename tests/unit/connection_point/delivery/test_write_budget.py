@@ -40,9 +40,11 @@ class Site:
         self.pieces = []
         self.round_bytes = [0]
         self.unwritten_bytes = 0  # what the write buffers are said to hold
+        self.turn_us = 0  # how long the clients' bytes are said to have waited
         self.closed = set()
         self.unread = defaultdict(list)
         self.got = defaultdict(list)  # the payloads that each client has read
+        self.persistent = set()
         self.readers, self.versions, self.peers = {}, {}, {}
         config = Config(flow=flow or Flow(), layers=Layers(connection_points=connection_points))
         self.assembly = Assembly(config, self._write, now_ms=lambda: self.now_ms)
@@ -56,7 +58,7 @@ class Site:
         if type(event) is not RoundEnded or peer.layer != "connection_point":
             self._feed(peer, event)
             return
-        self._feed(peer, event._replace(unwritten_bytes=self.unwritten_bytes) if self.unwritten_bytes else event)
+        self._feed(peer, event._replace(unwritten_bytes=self.unwritten_bytes, turn_us=self.turn_us))
         self.round_bytes.append(0)
 
     def _write(self, _, number, data):
@@ -81,6 +83,8 @@ class Site:
         """Log in with this MQTT version, or with the SDK's protocol if it is 0."""
         name, self.versions[number], self.peers[number] = name or f"device-{number}", version, peer or self.peer
         self.feed(self.peers[number], ClientConnected(number, protocol="mqtt" if version else ""))
+        if is_persistent:
+            self.persistent.add(number)
         if version:
             self.readers[number] = PacketReader(1 << 24, version=version)
             properties = Properties(session_expiry_interval=600 * is_persistent, receive_maximum=window)
@@ -90,7 +94,7 @@ class Site:
             self.readers[number] = FrameReader(1 << 24)
             self.send(number, frames.Hello(frames.VERSION, name, number, window, durable=is_persistent))
 
-    def subscribe(self, numbers, topic="all", qos=1, **login):
+    def subscribe(self, numbers, topic="all", qos=1, policy="block", **login):
         for number in numbers:
             self.connect(number, **login)
         self.settle()
@@ -98,7 +102,7 @@ class Site:
             if self.versions[number]:
                 self.send(number, SubscribePacket(1, (TopicRequest(topic, qos),)))
             else:
-                self.send(number, frames.Subscribe(1, 1, f"topic = '{topic}'", "block"))
+                self.send(number, frames.Subscribe(1, 1, f"topic = '{topic}'", policy))
         self.settle()
 
     def publish(self, payload, topic="all", qos=1, *, retain=False):
@@ -124,7 +128,7 @@ class Site:
             self.feed(peer, Tick(self.now_ms))
 
     def read(self, number):
-        """Let a client read its output, and acknowledge the MQTT messages."""
+        """Let a client read its output, and answer it. A durable SDK session acknowledges nothing."""
         for one in self.readers[number].feed(b"".join(self.unread.pop(number, ()))):
             match one if self.versions[number] else decode_server_frame(one):
                 case PublishPacket(qos=qos, packet_id=packet_id, payload=payload):
@@ -135,8 +139,12 @@ class Site:
                     self.send(number, PubcompPacket(packet_id))
                 case PubackPacket() as puback:
                     self.got[number].append(puback)
-                case frames.Notify(payload=payload):
+                case frames.Notify(payload=payload) | frames.NotifyValid(payload=payload) if payload:
                     self.got[number].append(payload)
+                    if number not in self.persistent:
+                        self.send(number, frames.Consumed(len(self.got[number])))
+                case frames.Ping():
+                    self.send(number, frames.Pong())
 
     def read_all(self):
         self.settle()
@@ -213,12 +221,36 @@ def test_forwarded_clients_wait_for_the_channel_and_share_one_copy():
     machine = site.assembly.roles[home].machine
     assert sum(one.forwarded_by is not None for one in machine.parts.table.connections.values()) == len(DEVICES)
     site.publish(FILE)
-    most = 0
+    assert 0 < most_in_channel(site, home) < ROUND_BYTES_MAX
+    site.assert_all_got_one_copy(returned)
+
+
+def most_in_channel(site, peer):
+    """Settle the cluster, and return the most bytes that have waited for a connection point's channel."""
+    most, streams = 0, site.assembly.roles[peer].machine.parts.channel._streams
     while site.assembly.touched or site.assembly.lanes or site.assembly.unsynced():
         site.step()
-        most = max(most, sum(len(data) for one in machine.parts.channel._streams.values() for data, _ in one.unsent))
-    assert 0 < most < ROUND_BYTES_MAX
-    site.assert_all_got_one_copy(returned)
+        most = max(most, sum(len(data) for one in streams.values() for data, _ in one.unsent))
+    return most
+
+
+@pytest.mark.parametrize("version", [5, 0])
+def test_a_retained_file_at_another_connection_point_waits_for_the_channel_and_is_shared(version):
+    site = Site(connection_points=2)
+    holder, other = site.assembly.connection_points()
+    site.publish(FILE, retain=True)
+    for number in DEVICES:
+        site.connect(number, version, peer=other)
+    site.settle()
+    for number in DEVICES:
+        request = frames.Subscribe(1, 1, "topic = 'all'", "block", frames.INITIAL_VALID)
+        site.send(number, SubscribePacket(1, (TopicRequest("all", 1),)) if version else request)
+    assert 0 < most_in_channel(site, holder) < 2 * len(FILE)
+    site.read_all()
+    (file,) = site.got[1]
+    assert len(file) >= len(FILE)
+    assert [number for number in DEVICES if site.got[number] != [file]] == []
+    assert site.held_bytes < 1.1 * len(file)
 
 
 def files_written(site):
@@ -266,21 +298,25 @@ def test_clients_that_do_not_read_keep_nothing_from_the_last_one():
     assert site.got[DEVICES[-1]] == [FILE]
 
 
-def test_a_subscriber_that_waits_for_its_turn_is_neither_slow_nor_stalled():
-    """Each round takes a second here, and the queues hold two files."""
-    site, fleet = Site(Flow(queue_bytes=1_500_000, stall_ms=2500)), range(1, 81)
-    site.subscribe(fleet)
-    files = [FILE + bytes([number]) for number in range(5)]
-    for one in files:
-        site.publish(one)
-    for _ in range(100):
+@pytest.mark.parametrize("policy", ["drop_oldest", "block"])
+def test_a_subscriber_that_waits_for_its_turn_is_neither_slow_nor_stalled(policy):
+    """Each round takes a second here, and the queues are over their limit while they wait."""
+    site, fleet = Site(Flow(queue_bytes=700_000, stall_ms=3500)), range(1, 61)
+    site.subscribe(fleet, version=0, policy=policy)
+    publishers = 101, 102, 103
+    for number in publishers:
+        site.connect(number)
+    site.settle()
+    for number in publishers:
+        site.send(number, PublishPacket("all", FILE, 1, packet_id=1))
+    site.turn_us = 1_000_000
+    for _ in range(60):
         site.step()
         for number in list(site.unread):
             site.read(number)
-        site.step()
         site.tick(1000)
     assert site.closed == set()
-    assert [number for number in fleet if site.got[number] != files] == []
+    assert [number for number in fleet if len(site.got[number]) != len(publishers)] == []
 
 
 @pytest.mark.parametrize("is_persistent", [False])
