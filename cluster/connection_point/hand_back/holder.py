@@ -35,6 +35,7 @@ from cluster.messages.hand_back import (
     SharedMessage,
 )
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK, slot_of
+from cluster.quota import client_may_take
 
 PARCEL_MESSAGES, PARCEL_BYTES = 500, 256 << 10
 """A parcel ends at either limit. Its offers share a stream with the traffic of forwarded clients."""
@@ -62,6 +63,7 @@ class _Group:
     progress_ms: int
     """When a member last had space for a message. After `flow.stall_ms` without any, the messages are overdue."""
     parcels: deque[tuple[int, ParcelNote]] = field(default_factory=deque)  # with their numbers
+    bytes: int = 0  # their payloads
     state: _State = _State.RESTING
     rests_until_ms: int = 0
     covered: int = 0
@@ -116,12 +118,17 @@ class Holder:
     def add(self, leaver: Leaver, messages: Iterable[SharedMessage]) -> None:
         """Take a leaving member's messages. They are on disk with the journal's current batch."""
         for some in _parcels_of(messages):
-            if self._bytes >= self._limit_bytes:
+            if not self._has_space(leaver.group, _size(some)):
                 self._report_deleted(leaver, len(some))
                 continue
             self._last_parcel += 1
             self._keep(self._last_parcel, parcel := ParcelNote(leaver, some))
             self._journal.write(save_note(_note_id(self._last_parcel), parcel))
+
+    def _has_space(self, group: int, size: int) -> bool:
+        held = self.groups[group].bytes if group in self.groups else 0
+        limit, used = self._limit_bytes, self._bytes
+        return used < limit or client_may_take(size, limit=limit, used=used, held=held)
 
     def restore(self, recovered: Recovered) -> None:
         for (_, _, number), parcel in sorted(stored_notes(recovered, ParcelNote).items()):
@@ -133,7 +140,11 @@ class Holder:
         if id_ not in self.groups:
             self.groups[id_] = _Group(id_, self._clock.now_ms)
         self.groups[id_].parcels.append((number, parcel))
-        self._bytes += _size(parcel.messages)
+        self._count(self.groups[id_], _size(parcel.messages))
+
+    def _count(self, group: _Group, size: int) -> None:
+        group.bytes += size
+        self._bytes += size
 
     def _new_request(self) -> int:
         self._last_request += 1
@@ -255,7 +266,7 @@ class Holder:
         number, parcel = group.parcels[0]
         if rest == parcel.messages:
             return
-        self._bytes -= _size(parcel.messages) - _size(rest)
+        self._count(group, _size(rest) - _size(parcel.messages))
         parcel.messages = rest
         self._journal.write(save_note(_note_id(number), parcel) if rest else remove_note(_note_id(number)))
         if not rest:

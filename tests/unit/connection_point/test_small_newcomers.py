@@ -6,10 +6,13 @@ import contextlib
 import pytest
 
 from cluster.config import config_from
+from cluster.connection_point.notes import Leaver
 from cluster.errors import RejectedError
+from cluster.messages.hand_back import SharedMessage
 from cluster.rules.rows import RuleBudget
 from cluster.rules.table import KEY_FILL, SUMMARY_FILL
 from cluster.testing import LocalCluster
+from tests.support.cluster.connection_point import Edge
 from tests.support.conversation import simulated
 from tests.unit.connection_point.retained.support import gauge
 
@@ -77,3 +80,11 @@ def test_the_largest_rules_are_restricted_before_a_smaller_one(user):
     grow(middling)
     assert small.fill < SUMMARY_FILL
     assert pool.size < 800_000
+
+
+def test_what_a_large_shared_group_has_left_behind_leaves_room_for_a_small_one():
+    holder = Edge(config_from({"durable": {"total_bytes": 100_000}})).machine.parts.holder
+    for group, count in ((1, 150), (2, 3)):
+        for sequence in range(count):
+            holder.add(Leaver(group, "member", None), [SharedMessage(("p", 1, 1), sequence, bytes(1000))])
+    assert [len(group.parcels) for group in holder.groups.values()] == [100, 3]
