@@ -1,5 +1,6 @@
 """A fleet overloads a broker whose work takes simulated time. Only a subscriber's own slowness may cost it messages."""
 
+import random
 from collections import deque
 
 import pytest
@@ -349,3 +350,31 @@ def test_publishers_go_on_while_a_small_window_works_off_its_first_backlog():
     assert broker.gauges["durable_queued"] > 1500
     assert broker.flood(2) > 200
     assert not broker.gauges["dropped"]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_forgotten_sessions_pay_for_a_flood_at_the_shared_limit(seed):
+    rng, total = random.Random(seed), 100_000
+    broker = Broker(rng.choice((0, 5000)), Config(flow=CONFIG.flow, durable=Durable(total_bytes=total)))
+    forgotten = [broker.subscriber(topics=rng.choice(("fleet/#", f"fleet/d{number}"))) for number in range(6)]
+    forgotten.append(broker.subscriber())
+    absent = broker.subscriber(topics="alarms")
+    for one in (*forgotten, absent):
+        one.send(packets.DisconnectPacket())
+    readers = {
+        device: broker.subscriber(topics=f"fleet/{device.name}", window=window)
+        for device, window in zip(rng.sample(broker.devices, 3), (1, 10, 1000), strict=True)
+    }
+    siren = Client(broker, "siren")
+    for number in range(1, 11):
+        siren.send(packets.PublishPacket("alarms", b"%d" % number, 1, packet_id=number))
+        broker.flood(rng.uniform(0.02, 0.05))
+        assert broker.gauges["durable_bytes"] <= 1.25 * total
+    broker.run(1.5)
+    assert broker.gauges["dropped_quota"] > 1000
+    assert 0.5 * total < broker.gauges["durable_bytes"] <= total  # the readers have freed their part
+    for device, reader in readers.items():
+        assert [number for _, number in reader.received] == list(range(1, device.acknowledged + 1))
+    returned = Client(broker, absent.name)
+    broker.run(0.3)
+    assert [number for _, number in returned.received] == list(range(1, 11))

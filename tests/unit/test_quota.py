@@ -1,6 +1,10 @@
 """The shares of a pool."""
 
-from cluster.quota import Quota
+import random
+
+import pytest
+
+from cluster.quota import OFFLINE_WEIGHT, Holding, Holdings, Quota, Standing
 
 
 def fill(quota, user):
@@ -16,3 +20,33 @@ def test_one_user_may_fill_the_pool_and_each_other_gets_half_of_the_remaining_re
 
 def test_a_cluster_without_users_has_the_whole_pool():
     assert fill(Quota(100), "") == 100
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_payer_is_the_one_that_a_scan_finds(seed):
+    rng, holdings, model = random.Random(seed), Holdings(), {}
+    weights = {Standing.OFFLINE: OFFLINE_WEIGHT, Standing.BEHIND: 1}
+    for _ in range(500):
+        holder = rng.randrange(12)
+        if rng.random() < 0.2:
+            holdings.discard(holder)
+            model.pop(holder, None)
+        else:
+            amount = rng.randrange(1, 10 ** rng.randint(6, 9))
+            model[holder] = Holding(rng.choice("abc"), amount, rng.choice(list(Standing)))
+            holdings.set(holder, model[holder])
+        users = {one.user for one in model.values()}
+        amounts = {user: [one.amount for one in model.values() if one.user == user] for user in users}
+        limit = holdings.total * 9 // 10
+        large = {
+            holder: one
+            for holder, one in model.items()
+            if min(sum(amounts[one.user]), one.amount * len(amounts[one.user])) * len(amounts) >= limit
+        }
+        assert bool(large) == bool(model)
+        ranks = {
+            holder: (sum(amounts[one.user]), weights[one.standing] * one.amount)
+            for holder, one in large.items()
+            if one.standing in weights
+        }
+        assert holdings.payer(limit) == max(ranks, key=ranks.__getitem__, default=None)

@@ -43,19 +43,6 @@ async def test_a_burst_far_above_the_queues_limit_costs_a_reader_nothing(policy,
         assert (gauge(local, "dropped"), gauge(local, "held_runs")) == (0, 0)
 
 
-@simulated
-async def test_prompt_queues_exceed_the_limit_for_all_sessions_by_half_at_most():
-    config = Config(durable=Durable(total_bytes=100_000))
-    async with LocalCluster(config=config) as local, local.connect("p") as publisher:
-        clients = [await local.connect(f"s{number}", receive_window=20, durable=True) for number in range(5)]
-        for client in clients:
-            await client.subscribe("exists n", policy="drop_oldest")
-        await publisher.publish_many([{"n": n, "text": "x" * 1000} for n in range(100)])
-        assert 100_000 < gauge(local, "durable_bytes") <= 150_000 + 5 * 2000
-        for client in clients:
-            await client.close()
-
-
 class Holding(Edge):
     """A connection point whose only subscriber is prompt, and has 20 notifications in flight and 40 queued."""
 

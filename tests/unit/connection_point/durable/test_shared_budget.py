@@ -3,17 +3,25 @@
 import asyncio
 from contextlib import AsyncExitStack
 
+import msgpack
+import msgspec
 import pytest
 
 from cluster.config import Config, Durable, Flow
+from cluster.connection_point.durable import usage
+from cluster.connection_point.durable.entries import Entries, ordinary_envelope
 from cluster.connection_point.durable.entry_ranges import EntryRanges
+from cluster.connection_point.durable.session import DurableSession
+from cluster.connection_point.journal import SaveDeliveries
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.health.verdict import faults_in
-from cluster.messages import Log
+from cluster.messages import Log, Reload
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import HOME, durable
-from tests.support.cluster.faults import gauge, machine_of
+from tests.support.cluster.durable_home import Home, chunk
+from tests.support.cluster.faults import crash, gauge, machine_of
 from tests.support.conversation import simulated
+from tests.support.waiting import until
 
 TOTAL = 320_000
 CONFIG = Config(durable=Durable(total_bytes=TOTAL), flow=Flow(queue_bytes=100_000, flight_bytes=10_000))
@@ -258,3 +266,51 @@ async def test_queues_are_measured_only_at_the_limit_and_not_for_each_message(mo
             for n in range(250):
                 await publisher.publish({"to": "camera", "n": n, "text": "x" * 1000})
         assert 100 < len(measured) < 500
+
+
+def test_a_start_deletes_nothing_of_queues_that_were_carried_beyond_the_limit():
+    home = Home()
+    home.session.push(chunk(1, 100))
+    home.journal.write(SaveDeliveries(home.session.number, msgpack.packb({0: 7000})))  # as 0.26 marked a moved queue
+    home.sync()
+    home.config = Durable(total_bytes=2000)
+    home.crash()
+    home.room.adjust()
+    assert (home.session.unsettled, home.session.progress.deliveries) == (100, {})
+    assert home.room.messages.bytes <= home.room.limit
+
+
+@simulated
+async def test_a_restart_of_a_full_connection_point_adds_no_budget():
+    async with LocalCluster(config=CONFIG) as local:
+        await forget(local, 4)
+        crash(local, HOME)
+        await until(lambda: local.status()["recovered"] == 1)
+        await send(local, "forgotten-0", 100)
+        assert 0.9 * TOTAL < gauge(local, "durable_bytes") <= TOTAL
+
+
+@simulated
+async def test_a_lowered_limit_takes_effect_in_steps(monkeypatch):
+    monkeypatch.setattr(usage, "LOWERING_BYTES", TOTAL // 8)
+    async with LocalCluster(config=CONFIG) as local:
+        await forget(local, 4)
+        changes = msgspec.json.encode({"durable": {"total_bytes": TOTAL // 4}})
+        machine_of(local, HOME).reloading.apply(Reload(1, changes))
+        await asyncio.sleep(2)
+        assert TOTAL // 2 < gauge(local, "durable_bytes") < 0.8 * TOTAL
+        await asyncio.sleep(6)
+        assert gauge(local, "durable_bytes") <= TOTAL // 4
+
+
+def test_the_cost_of_a_long_queue_includes_a_few_large_messages():
+    home = Home()
+    other = DurableSession(6, "other", home.journal, home.room, home.config, home.flow, 4096)
+    for session in (home.session, other):
+        session.push(chunk(1, 501))
+    large = home.room.messages.add([(("camera", 1, 1), 1, bytes(1_000_000))])
+    other.queue.push(Entries.of(large, [ordinary_envelope(bytes(4))]))
+    other.push(chunk(1000, 500))
+    costs = [one.queue.entries.cost() for one in (home.session, other)]
+    assert costs[1] > 1_000_000 > 30 * costs[0]
+    assert sum(costs) == pytest.approx(home.room.messages.bytes, rel=0.01)
