@@ -2,27 +2,32 @@
 
 A queue is short, because it normally makes its publishers wait. A queue that may not do so would lose most of a burst,
 however soon its client catches up. It therefore grows up to a durable session's quota, and returns the space when it is
-empty again. All such queues of a connection point share `flow.spare_bytes`, and each user has a share of that.
+empty again. All such queues of a connection point share `flow.spare_bytes`. Beyond that, the largest borrower gives
+space back (`cluster/quota.py`), and drops its oldest messages.
 
 A clean MQTT session borrows only bytes: a few large messages would fill its queue, whereas it has space for thousands
 of small ones.
 """
 
+from collections import Counter
 from typing import NamedTuple
 
 from cluster.config import Config
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.table import ClientTable
-from cluster.quota import Quota
+from cluster.quota import Holding, Holdings, Standing
 
 CHUNK_BYTES = 512
 """The memory that a queued batch takes beside its content. It dominates if readings arrive one by one."""
 
 
 class _Loan(NamedTuple):
-    user: str
-    bytes: int
+    """The space for one batch."""
+
+    charge: int  # the bytes that it takes of the pool
+    messages: int  # what it adds to the queue's limits
+    size: int
 
 
 class SpareSpace:
@@ -32,21 +37,24 @@ class SpareSpace:
         self._quota = config.durable
         self._clock = clock
         self._table = table
-        self._pool = Quota(config.flow.spare_bytes)
-        self._loans: dict[int, _Loan] = {}  # by session number
+        self.limit = config.flow.spare_bytes
+        self.holdings = Holdings()  # by session number
+        self.paid: Counter[str] = Counter()
+        """The notifications that each client has lost by giving space back, until `LimitWatch` takes them."""
+        self._loans: dict[int, list[_Loan]] = {}  # by session number; no list is empty
         self._collected_ms: int | None = None
 
     def lend(self, number: int, chunk: Chunk, is_blocking: bool) -> None:
-        """Enlarge a session's queue by the batch with which it has exceeded its limit, if there is space.
+        """Enlarge a session's queue by the batch with which it has exceeded its limit.
 
         Args:
             is_blocking: Whether the client has asked for the policy `block`. Otherwise it prefers recent messages,
                 unless it speaks MQTT, which has no way to ask.
         """
-        session = self._table.sessions.get(number)
-        if session is None or not (is_blocking or self._table.is_mqtt(session)):
+        session, charge = self._table.sessions.get(number), chunk.size + CHUNK_BYTES
+        if session is None or charge > self.limit or not (is_blocking or self._table.is_mqtt(session)):
             return
-        outbox, user = session.outbox, session.permission.user
+        outbox = session.outbox
         messages = max(min(len(chunk), self._quota.queue_messages - outbox.message_limit), 0) if is_blocking else 0
         size = max(min(chunk.size, self._quota.queue_bytes - outbox.byte_limit), 0)
         is_short_of_messages = outbox.unsent()[0] > outbox.message_limit
@@ -54,21 +62,40 @@ class SpareSpace:
             return
         if not outbox.has_borrowed:
             self._collect(number)
-        charge = chunk.size + CHUNK_BYTES
-        if self._take(user, charge):
-            self._loans[number] = _Loan(user, charge + self._loans.get(number, _Loan(user, 0)).bytes)
-            outbox.extend(messages, size)
+        held = self.holdings[number].amount if number in self.holdings else 0
+        self.holdings.set(number, Holding(session.permission.user, held + charge, Standing.BEHIND))
+        self._loans.setdefault(number, []).append(_Loan(charge, messages, size))
+        outbox.extend(messages, size)
+        if self.holdings.total > self.limit:
+            self._make_space()
 
-    def _take(self, user: str, size: int) -> bool:
+    def _make_space(self) -> None:
         # Queues do not report that they are empty or gone, which would cost every session a call. So look for them
         # when space is short, at most once per tick.
-        if self._pool.used + size > self._pool.limit and self._collected_ms != self._clock.now_ms:
+        if self._collected_ms != self._clock.now_ms:
             self._collected_ms = self._clock.now_ms
-            sessions = self._table.sessions
-            for number in [one for one in self._loans if one not in sessions or not sessions[one].outbox.has_borrowed]:
+            for number in [one for one in self._loans if self._has_returned(one)]:
                 self._collect(number)
-        return self._pool.take(user, size)
+        while self.holdings.total > self.limit and (payer := self.holdings.payer(self.limit)) is not None:
+            if self._has_returned(payer):
+                self._collect(payer)
+            else:
+                self._recall_loan(payer)
+
+    def _has_returned(self, number: int) -> bool:
+        session = self._table.sessions.get(number)
+        return session is None or not session.outbox.has_borrowed
+
+    def _recall_loan(self, number: int) -> None:
+        loan, holding = self._loans[number].pop(), self.holdings[number]
+        if self._loans[number]:
+            self.holdings.set(number, holding._replace(amount=holding.amount - loan.charge))
+        else:
+            self._collect(number)
+        session = self._table.touched[number] = self._table.sessions[number]  # the flush counts and sends the drops
+        if dropped := session.outbox.give_back(loan.messages, loan.size):
+            self.paid[session.client_id] += dropped
 
     def _collect(self, number: int) -> None:
-        if (loan := self._loans.pop(number, None)) is not None:
-            self._pool.release(*loan)
+        self._loans.pop(number, None)
+        self.holdings.discard(number)

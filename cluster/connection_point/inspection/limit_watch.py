@@ -7,12 +7,12 @@ The fullest quotas are reported as well, for the coordinator's check before a mo
 """
 
 from collections.abc import Callable, Iterator
-from heapq import nlargest
 from operator import attrgetter
 
 from cluster.conditions.parts import part_of
 from cluster.config import Config
 from cluster.connection_point.durable.session import DurableSession
+from cluster.connection_point.inspection.payers import RecentPayers
 from cluster.connection_point.parts import Parts
 from cluster.health.verdict import (
     MEMORY,
@@ -29,7 +29,6 @@ from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
 LOG_AGAIN_MS = 3_600_000
 MEMORY_EVERY_MS = 10_000  # a measurement can take a millisecond
 USERS_PER_CHECK, QUOTAS_REPORTED = 200, 32
-PAYERS_KEPT, PAYERS_NAMED = 100, 3
 
 
 class LimitWatch:
@@ -45,8 +44,8 @@ class LimitWatch:
         """Each count of refusals at the last check."""
         self._refused_ms: dict[tuple[str, str], int] = {}
         """When each limit last refused something, by setting and subject, if that was within RECENT_S."""
-        self._payers: dict[str, tuple[int, int]] = {}
-        """The clients that have recently lost the most to `durable.total_bytes`: when they last did, and how many."""
+        self._queue_payers = RecentPayers(parts.queue_budget.paid)
+        self._spare_payers = RecentPayers(parts.sessions.spare_space.paid)
         self._unchecked_users: list[str] = []
         """The users whose quotas the current pass has yet to check, last first."""
         self._reported_users: list[str] = []  # the users in the last report, who are checked every time
@@ -140,6 +139,7 @@ class LimitWatch:
         if limit:  # 0 turns durable sessions off
             yield self._note(setting, len(sessions) / limit, has_refused=self._has_risen("sessions", sessions.refused))
         yield self._queue_budget()
+        yield from self._spare_space()
         budgets.adjust()
         yield self._note("folding.bytes", budgets.fill, has_refused=budgets.rows.has_refused)
         budgets.rows.has_refused = False
@@ -153,16 +153,14 @@ class LimitWatch:
         is_exhausted = budget.usage.shortage is not None and budget.usage.shortage.is_exhausted
         fill = budget.usage.messages.bytes / self._config.durable.total_bytes
         use = self._note("durable.total_bytes", fill, has_refused=bool(budget.paid) or is_exhausted)
-        for client_id, count in budget.paid.items():
-            self._payers[client_id] = now_ms, count + self._payers.get(client_id, (0, 0))[1]
-        budget.paid.clear()
-        recent = [one for one in self._payers.items() if now_ms - one[1][0] < 1000 * RECENT_S]
-        self._payers = dict(nlargest(PAYERS_KEPT, recent, key=lambda one: one[1][1]))
-        if not self._payers or use.percent < NEAR_PERCENT:
-            return use
-        payers = tuple((client_id, count) for client_id, (_, count) in self._payers.items())
-        # The drops leave the queues just below the limit.
-        return use._replace(percent=max(use.percent, 100), payers=payers[:PAYERS_NAMED])
+        return self._queue_payers.named_in(use, now_ms)
+
+    def _spare_space(self) -> Iterator[LimitUse]:
+        """Yield the limit only if it has cost messages. That is no fault, because only slow subscribers lose them."""
+        spare = self._parts.sessions.spare_space
+        use = LimitUse("flow.spare_bytes", "", 100 * spare.holdings.total // (spare.limit or 1))
+        if (use := self._spare_payers.named_in(use, self._parts.clock.now_ms)).payers:
+            yield use
 
     def _queues(self, has_dropped: bool) -> Iterator[LimitUse]:
         limits, sessions, self.queues = self._config.durable, self.queues, {}

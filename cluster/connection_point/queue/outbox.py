@@ -229,6 +229,14 @@ class MemoryQueue(SessionQueue):
         """Raise the limits by borrowed space, until the queue is empty."""
         self._add_allowance(_BORROWED, messages, size)
 
+    def give_back(self, messages: int, size: int) -> int:
+        """Undo an `extend`, and return how many notifications were dropped for that."""
+        self._add_allowance(_BORROWED, -messages, -size)
+        before = self._messages
+        while self._droppable and self._over() and not self.is_prompt:
+            self._drop_oldest()
+        return before - self._messages
+
     @property
     def has_borrowed(self) -> bool:
         return self._bursts is not None and _BORROWED in self._bursts

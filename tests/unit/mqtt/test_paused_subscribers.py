@@ -3,6 +3,7 @@
 import pytest
 
 from cluster.config import Flow
+from cluster.health.verdict import PAID_GAUGE
 from cluster.mqtt.packets import PubackPacket, PublishPacket, SubscribePacket, TopicRequest, UnsubscribePacket
 from cluster.users.document import Role
 from tests.support.mqtt.many_devices import Fleet
@@ -81,3 +82,19 @@ def test_a_restricted_users_pause_loses_no_large_message(monkeypatch):
         numbers += [int(one.payload[:3]) for one in packets]
         viewer.say(*(PubackPacket(one.packet_id) for one in packets))
     assert numbers == list(range(1, 13))
+
+
+def test_the_largest_queues_give_back_space_for_a_short_pause_and_the_status_names_them():
+    flow = Flow(queue_bytes=200_000, flight_bytes=100_000, spare_bytes=2 * MEGABYTE)
+    publish(fleet := paused(3, flow), 40, size=50_000)
+    fleet.send({2: UnsubscribePacket(2, ("cam",))})
+    resume(fleet, 2)
+    fleet.send({2: SubscribePacket(3, (TopicRequest("door", 1),))})
+    publish(fleet, 20, size=50_000)  # the other two take what it has returned
+    for number in range(1, 16):
+        fleet.send({CAMERA: PublishPacket("door", b"%03d" % number + b"x" * 50_000, 1, packet_id=number)})
+        fleet.wait(150)
+    assert resume(fleet, 2) == list(range(1, 16))
+    fleet.wait(1000)
+    paid = {name.rpartition(":")[2] for name in fleet.gauges() if name.startswith(f"{PAID_GAUGE}flow.spare_bytes")}
+    assert {"device-3", "device-4"} <= paid
