@@ -417,7 +417,7 @@ groups:
             The exit point keeps the rows and retries the failed writes. Its log contains the error. Check the mount,
             its permissions and its quota, or the object storage.
       # By default, each connection point stores up to 1 GiB (durable.total_bytes), and then drops the oldest
-      # notifications.
+      # notifications of the largest queues.
       - alert: KittiwakeDurableSessionsNearQuota
         expr: sum by (cluster, slot) (kittiwake_durable_bytes) > 0.8 * 1024 * 1024 * 1024
         for: 5m
