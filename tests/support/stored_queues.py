@@ -53,7 +53,7 @@ def write_file_of_0_26(path, in_tables, in_log=()):
 def restored(recovered, journal=None):
     """Return the message store, and the sessions by client id."""
     journal = journal or Journal()
-    usage = SharedUsage(MessageStore(journal))
+    usage = SharedUsage(MessageStore(journal), Durable())
     sessions = restore_sessions(recovered, journal, usage, Durable(), Flow(), 4096)
     return usage.messages, {one.client_id: one for one in sessions}
 
