@@ -417,7 +417,7 @@ class Exchanges:
         queued, self._queued = self._queued, deque()
         for entry in queued:
             packet, copy, notification, _ = entry
-            one = notification.shared_as(copy)
+            one = notification.shared_as(copy) if notification.shared else None  # most have no shared match
             if one is None or packet.packet_id or not is_leaving(one[0]):  # only a retransmission has an identifier
                 self._queued.append(entry)
             else:
@@ -427,7 +427,8 @@ class Exchanges:
     def shared_messages(self, numbers: Container[int]) -> tuple[list[SharedMatch], list[SharedMatch]]:
         """Return what could pass from these subscriptions of a clean session to other members: (sent, unsent)."""
         sent = dict.fromkeys(one.shared_as(self._sent[packet_id].copy) for packet_id, one in self._in_flight.items())
-        unsent = dict.fromkeys([*(one.shared_as(copy) for _, copy, one, _ in self._queued), *self._withheld])
+        queued = [one.shared_as(copy) for _, copy, one, _ in self._queued if one.shared]
+        unsent = dict.fromkeys([*queued, *self._withheld])
         return (
             [one for one in sent if one is not None and one[0] in numbers],
             [one for one in unsent if one is not None and one[0] in numbers and one not in sent],

@@ -12,7 +12,9 @@ from cluster.connection_point.durable import delivery_progress, entry_ranges, mo
 from cluster.connection_point.durable.entries import Entries, HeldMessage, OwedNotification, ordinary_envelope
 from cluster.connection_point.durable.entry_ranges import EntryRanges
 from cluster.connection_point.journal import SaveSession
+from cluster.connection_point.queue import match_index
 from cluster.connection_point.queue.guard import Guard
+from cluster.wire.columns import UINT32, pack, unpack
 from tests.support.cluster.durable_home import Home, chunk
 from tests.support.cluster.invariants import check_durable_session
 
@@ -41,7 +43,7 @@ def test_ranges_behave_like_a_sorted_dictionary(seed, monkeypatch):
         assert ranges.fit(low, high, len(sizes), sum(sizes))
         assert not (sizes and ranges.fit(low, high, len(sizes) - 1, sum(sizes)))
         assert not (sizes and ranges.fit(low, high, len(sizes), sum(sizes) - 1))
-        assert (list(ranges), list(reversed(ranges))) == (sorted(model), sorted(model, reverse=True))
+        assert list(ranges) == sorted(model)
         assert (len(ranges), ranges.oldest) == (len(model), model.get(min(model, default=0)))
         assert all(0 < len(part.messages) <= longest for part in ranges._ranges)
         for at in range(first - 2, first + 12):
@@ -51,7 +53,42 @@ def test_ranges_behave_like_a_sorted_dictionary(seed, monkeypatch):
             assert (at in model) <= len(found) <= 3
 
 
-def frames_sent(seed):
+@pytest.mark.parametrize("seed", range(20))
+def test_the_matches_of_subscriptions_are_found_with_and_without_an_index(seed, monkeypatch):
+    rng, ranges, model = random.Random(seed), EntryRanges(), {}
+    monkeypatch.setattr(entry_ranges, "RANGE_MAX", rng.choice([3, 1024]))
+    monkeypatch.setattr(entry_ranges, "PART_POSITIONS", rng.choice([1, 4, 256]))
+    monkeypatch.setattr(entry_ranges, "INDEXED_FROM", rng.choice([0, 12, 2048]))
+    monkeypatch.setattr(match_index, "PRUNED_MIN", 2)
+    for _ in range(200):
+        first = rng.choice([rng.randint(1, 60), max(model, default=0) + 1, min(model, default=1)])
+        positions = range(first, first + rng.randint(1, 10))
+        if model.keys().isdisjoint(positions):
+            added = {at: rng.sample(range(rng.choice([2, 8])), rng.randint(1, 2)) for at in positions}
+            envelopes = [ordinary_envelope(pack(UINT32, numbers)) for numbers in added.values()]
+            ranges.add(first, Entries.of([HeldMessage(("p", 1, 1), at, b"", 1, at) for at in added], envelopes))
+            model |= added
+        else:
+            ranges.remove(first, positions[-1])
+            model = {at: numbers for at, numbers in model.items() if at not in positions}
+        wanted, after = set(rng.sample(range(9), rng.randint(0, 2))), rng.choice([0, rng.randint(1, 60)])
+        expected = [(at, numbers) for at, numbers in sorted(model.items()) if at > after and wanted & {*numbers}]
+        assert [(one.position, list(unpack(UINT32, one.numbers))) for one in ranges.matching(wanted, after)] == expected
+        assert set(ranges.subscriptions()) >= {number for numbers in model.values() for number in numbers}
+        assert list(ranges.positions_from(after)) == [at for at in sorted(model) if at >= after]
+
+
+def test_the_index_of_a_queue_that_never_empties_stays_small():
+    home = Home(policy="drop_oldest")
+    queue = home.session.queue
+    home.session.push(chunk(1, 3000))
+    for first in range(3001, 100_000, 500):
+        home.session.push(chunk(first, 500))
+        queue.remove(first, first + 499)
+    assert queue.entries._index._size <= 2 * 15 + match_index.PRUNED_MIN + 3
+
+
+def frames_sent(seed, *, reconnects=False):
     """Return each frame's positions under random limits, permissions, refusals and acknowledgements."""
     rng, sent = random.Random(seed), []
     home = Home(flow=replace(Flow(), flight_bytes=rng.choice([500, 3000, 1 << 20])))
@@ -62,6 +99,9 @@ def frames_sent(seed):
         session.push(chunk(100 * step, rng.randint(1, 40)))
         if rng.random() < 0.7:
             home.sync()
+        if reconnects and rng.random() < 0.15:
+            session.detach(0)
+            home.attach(rng.choice([7, 100]))
         batches = session.take(Guard(permission) if rng.random() < 0.2 else None)
         sent.append([[entry.position for entry in batch.entries] for batch in batches])
         flight = sorted(session.progress.flight)
@@ -78,6 +118,15 @@ def test_ranges_are_sent_like_single_notifications(seed, monkeypatch):
     assert any(len(frame) > 1 for frames in by_range for frame in frames)
     monkeypatch.setattr(delivery_progress, "RUN_MAX", 1)
     assert by_range == frames_sent(seed)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_a_send_order_that_is_listed_in_parts_is_the_same(seed, monkeypatch):
+    whole = frames_sent(seed, reconnects=True)
+    monkeypatch.setattr(delivery_progress, "RUN_MAX", 4)
+    monkeypatch.setattr(delivery_progress, "SPARED_MAX", 2)
+    monkeypatch.setattr(delivery_progress, "LISTED_MIN", 10)
+    assert whole == frames_sent(seed, reconnects=True)
 
 
 def test_a_removed_position_may_lie_within_a_range_in_the_send_order():

@@ -44,6 +44,8 @@ SPARED_MAX = 1024
 """The most notifications that the quota spares. Each drop behind them takes time in proportion."""
 RUN_MAX = 128
 """The most notifications that `take` examines at once, because it may be able to use only the first."""
+LISTED_MIN = SPARED_MAX + 2 * RUN_MAX
+"""While `ready` lacks a part of the queue, it is refilled at this length. Nothing looks further ahead in it."""
 
 _facts = attrgetter("envelope.facts")
 
@@ -96,6 +98,7 @@ class DeliveryProgress:
         "_refused",
         "_skipped",
         "_spared_upto",
+        "_unlisted_from",
         "_used",
         "_used_bytes",
         "delayed",
@@ -128,7 +131,11 @@ class DeliveryProgress:
         self.inherited_upto = 0
         """The last position that an earlier process or connection point may have sent."""
         self.ready: deque[int] = NO_DEQUE
-        """The queue positions to send, in order. Those acknowledged or removed meanwhile are ignored."""
+        """The next queue positions to send, in order. Those acknowledged or removed meanwhile are ignored.
+
+        It need not have them all, so that a login does not visit the whole queue. Call `list_more` before removing any.
+        """
+        self._unlisted_from = 0  # the positions from here on follow those in `ready`; 0 if it has them all
         self.flight: dict[int, int] = NO_DICT
         """The size in bytes of each notification in flight, by position."""
         self.delayed: dict[int, int] = NO_DICT
@@ -176,7 +183,8 @@ class DeliveryProgress:
         self.is_open = False
         self._opens = True
         self.stored_window = StoredWindow.PENDING
-        self.ready = deque(self._queue.entries) or NO_DEQUE
+        if self._queue.entries.count:
+            self.schedule_from(1)
 
     def recall_unread(self) -> None:
         """Before `detach`: treat what has not reached the application as unsent, so that it is not flagged."""
@@ -191,7 +199,7 @@ class DeliveryProgress:
         self.flight = self.delayed = self.exempt = NO_DICT
         self._refused = self._skipped = self._newly_skipped = NO_LIST
         self._used = self._used_bytes = self._freed = self._freed_bytes = self._spared_upto = self._exempt_bytes = 0
-        self.ready = NO_DEQUE
+        self.ready, self._unlisted_from = NO_DEQUE, 0
         return in_flight
 
     # Sending ----------------------------------------------------------------------------------------------------------
@@ -219,19 +227,32 @@ class DeliveryProgress:
         while self.ready:
             if found := self._queue.entries.get(self.ready[0]):
                 return found
+            self.list_more()
             self.ready.popleft()
         return None
 
     def schedule(self, positions: Iterable[int]) -> None:
         """Append positions to the send order. Without a connection there is none, and `attach` creates it."""
-        if self.window:
+        if self.window and not self._unlisted_from:
             self.ready = self.ready or deque()  # an empty one may be the NO_DEQUE that all sessions share
             self.ready += positions
 
-    def insert(self, positions: Iterable[int]) -> None:
-        """Merge positions into the send order."""
-        if self.window:
-            self.ready = deque(sorted([*self.ready, *positions]))
+    def schedule_from(self, first: int) -> None:
+        """Put the queue from position `first` on into the send order. None of that part may be in flight."""
+        if self.window and not 0 < self._unlisted_from <= first:
+            while self.ready and self.ready[-1] >= first:
+                self.ready.pop()
+            self._unlisted_from = first
+            self.list_more()
+
+    def list_more(self) -> None:
+        """Refill `ready` if it is short and lacks a part of the queue."""
+        if self._unlisted_from and len(self.ready) <= LISTED_MIN:
+            more = list(islice(self._queue.entries.positions_from(self._unlisted_from), 2 * LISTED_MIN))
+            self._unlisted_from = more[-1] + 1 if len(more) == 2 * LISTED_MIN else 0
+            if more:
+                self.ready = self.ready or deque()
+                self.ready += more
 
     def take(
         self, end: int, guard: Guard | None, withheld: list[OwedNotification], most_bytes: int = sys.maxsize
@@ -258,6 +279,8 @@ class DeliveryProgress:
         self._skipped.sort()
         limit_bytes = min(self.flow.flight_bytes, self._used_bytes + most_bytes)  # for `_used_bytes`
         while ready and self._used < self.window:  # each iteration takes a range of positions
+            if self._unlisted_from:
+                self.list_more()
             position = ready[0]
             run = queue.entries.slice(position, max(min(self.window - self._used, end + 1 - position, RUN_MAX), 1))
             if not run:  # acknowledged or removed since it was queued for sending

@@ -3,23 +3,31 @@
 A client that acknowledges in order has one range, which grows at its end and shrinks at its start. A batch of
 notifications is then added, sent and removed as one slice of two lists. Removing from the middle splits a range, and a
 reservation (`reservations.py`) or a move leaves a gap between two.
+
+A long queue has a `MatchIndex`, whose parts are the runs of PART_POSITIONS positions. Closing or pausing a subscription
+then visits only the parts in which it has matches.
 """
 
 from bisect import bisect
-from collections.abc import Iterator
-from itertools import chain, count
+from collections.abc import Collection, Iterable, Iterator, Set
+from itertools import chain, compress, count
 from operator import attrgetter
 
 import msgspec
 
 from cluster.connection_point.durable.entries import Entries, Envelope, HeldMessage, OwedNotification, size_of
+from cluster.connection_point.queue.match_index import MatchIndex
 from cluster.helpers.empty import NO_LIST
+from cluster.wire.columns import UINT32, unpack
 
 RANGE_MAX = 1024
 """The most notifications in one range, which bounds the time to remove its first one or to split it."""
 COST_SAMPLES = 16
+INDEXED_FROM = 2048
+"""A queue with more notifications is indexed until it is empty. That is twice the default window."""
+PART_POSITIONS = 256
 
-_first = attrgetter("first")
+_first, _numbers = attrgetter("first"), attrgetter("numbers")
 
 
 class _Range(msgspec.Struct, gc=False):
@@ -52,10 +60,11 @@ class _Range(msgspec.Struct, gc=False):
 class EntryRanges:
     """Notifications in ascending order of position. Reading works as with a dictionary by position."""
 
-    __slots__ = ("_ranges", "count")
+    __slots__ = ("_index", "_ranges", "count")
 
     def __init__(self) -> None:
         self._ranges: list[_Range] = NO_LIST
+        self._index: MatchIndex | None = None
         self.count = 0
 
     def __len__(self) -> int:
@@ -63,9 +72,6 @@ class EntryRanges:
 
     def __iter__(self) -> Iterator[int]:
         return chain.from_iterable(one.positions for one in self._ranges)
-
-    def __reversed__(self) -> Iterator[int]:
-        return chain.from_iterable(reversed(one.positions) for one in reversed(self._ranges))
 
     def __contains__(self, position: int) -> bool:
         return self._range_of(position) is not None
@@ -101,6 +107,52 @@ class EntryRanges:
         end = begin + most
         return list(map(OwedNotification, count(first), found.messages[begin:end], found.envelopes[begin:end]))
 
+    def positions_from(self, first: int) -> Iterator[int]:
+        return chain.from_iterable(range(max(first, one.first), one.positions.stop) for one in self._ranges_from(first))
+
+    def _ranges_from(self, position: int) -> Iterator[_Range]:
+        """Return the ranges in order, without those that end before the one in which `position` would lie."""
+        ranges = self._ranges
+        return map(ranges.__getitem__, range(max(bisect(ranges, position, key=_first) - 1, 0), len(ranges)))
+
+    def subscriptions(self) -> Collection[int]:
+        """Return the numbers of all subscriptions that have a queued match, and perhaps of others."""
+        if self._index is not None:
+            return self._index.subscriptions
+        return _subscriptions_in(chain.from_iterable(one.envelopes for one in self._ranges))
+
+    def matching(self, subscriptions: Set[int], after: int = 0) -> Iterator[OwedNotification]:
+        """Yield, in order, the notifications behind position `after` that match one of these subscriptions.
+
+        The caller may narrow or remove each notification that it has got.
+        """
+        if not subscriptions or not self._ranges:
+            return
+        if (index := self._index) is None:
+            yield from self._matching_between(subscriptions, after + 1, self._ranges[-1].positions.stop)
+            return
+        parts, has_found = index.parts_of(subscriptions), False
+        for part in parts[bisect(parts, after // PART_POSITIONS - 1) :]:
+            first = part * PART_POSITIONS
+            if found := self._matching_between(subscriptions, max(first, after + 1), first + PART_POSITIONS):
+                has_found = True
+                yield from found
+        if not has_found and not after:
+            index.discard(subscriptions)
+
+    def _matching_between(self, subscriptions: Set[int], first: int, stop: int) -> list[OwedNotification]:
+        found: list[OwedNotification] = []
+        for one in self._ranges_from(first):
+            if one.first >= stop:
+                break
+            begin, end = max(first - one.first, 0), stop - one.first
+            envelopes = one.envelopes[begin:end]
+            matches = list(map(_numbers, envelopes))
+            if hits := {numbers for numbers in set(matches) if not subscriptions.isdisjoint(unpack(UINT32, numbers))}:
+                rows = map(OwedNotification, count(one.first + begin), one.messages[begin:end], envelopes)
+                found += compress(rows, map(hits.__contains__, matches))
+        return found
+
     def _range_of(self, position: int) -> _Range | None:
         ranges = self._ranges
         if not ranges:
@@ -134,6 +186,8 @@ class EntryRanges:
         ranges = self._ranges = self._ranges or []
         at, added = len(ranges), len(entries.messages)
         self.count += added
+        if self.count > INDEXED_FROM or self._index is not None:
+            self._add_to_index(first, entries.envelopes)
         if at and first < ranges[-1].first:
             at = bisect(ranges, first, key=_first)
         if at:
@@ -150,8 +204,18 @@ class EntryRanges:
         parts = {first + begin: whole.part(begin, begin + RANGE_MAX) for begin in range(0, added, RANGE_MAX)}
         ranges[at:at] = [_Range(start, one.messages, one.envelopes, one.size) for start, one in parts.items()]
 
+    def _add_to_index(self, first: int, envelopes: list[Envelope]) -> None:
+        """Index notifications that are not in the ranges yet. The first call indexes the ranges too."""
+        if self._index is None:
+            self._index = MatchIndex()
+            for one in self._ranges:
+                _index_parts(self._index, one.first, one.envelopes)
+        if _index_parts(self._index, first, envelopes):
+            spans = (*(one.positions for one in self._ranges), range(first, first + len(envelopes)))
+            self._index.prune(set(chain.from_iterable(map(_parts_of, spans))))
+
     def relabel(self, position: int, envelope: Envelope) -> None:
-        """Replace the envelope of a notification."""
+        """Replace the envelope of a notification by one with some of its matches."""
         found = self._range_of(position)
         assert found is not None, f"position {position} is not queued"
         found.size += envelope.size - found.envelopes[position - found.first].size
@@ -186,5 +250,23 @@ class EntryRanges:
             one.size -= taken.size
             del one.messages[begin:end], one.envelopes[begin:end]
             at += 1
-        self._ranges = ranges or NO_LIST
+        if not ranges:
+            self._ranges, self._index = NO_LIST, None
         return removed
+
+
+def _subscriptions_in(envelopes: Iterable[Envelope]) -> set[int]:
+    return set(unpack(UINT32, b"".join(set(map(_numbers, envelopes)))))
+
+
+def _parts_of(positions: range) -> range:
+    return range(positions.start // PART_POSITIONS, (positions.stop - 1) // PART_POSITIONS + 1)
+
+
+def _index_parts(index: MatchIndex, first: int, envelopes: list[Envelope]) -> bool:
+    """Index the notifications from position `first` on, and return whether the index needs pruning."""
+    needs_pruning = False
+    for part in _parts_of(range(first, first + len(envelopes))):
+        begin = part * PART_POSITIONS - first
+        needs_pruning = index.add(part, _subscriptions_in(envelopes[max(begin, 0) : begin + PART_POSITIONS]))
+    return needs_pruning

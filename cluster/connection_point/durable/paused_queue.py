@@ -10,7 +10,7 @@ positions, so that one table holds both kinds. A notification that also matches 
 and here, with the respective subscription numbers.
 """
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
 
 from cluster.config import Durable
@@ -34,6 +34,7 @@ class PausedQueue:
         self.entries: OrderedDict[int, OwedNotification] = OrderedDict()
         """The notifications in order, by their number on disk."""
         self.bytes = 0
+        self._matches: Counter[int] = Counter()  # how many of the entries each subscription has
         self._next = ASIDE
         self._fresh: list[int] = []
         """The entries that have not been passed to the journal yet."""
@@ -69,11 +70,13 @@ class PausedQueue:
     def _insert(self, entry: OwedNotification) -> None:
         self.entries[entry.position] = entry
         self.bytes += entry.size
+        self._matches.update(columns.unpack(columns.UINT32, entry.numbers))
         self._usage.hold(Entries.copied([entry]))
 
     def _remove(self, index: int) -> OwedNotification:
         entry = self.entries.pop(index)
         self.bytes -= entry.size
+        self._matches.subtract(columns.unpack(columns.UINT32, entry.numbers))
         self._usage.release(Entries.copied([entry]))
         # The disk can delete only a prefix: all entries before the oldest remaining one.
         self._discard_upto = max(self._discard_upto, index if not self.entries else next(iter(self.entries)) - 1)
@@ -131,7 +134,7 @@ class PausedQueue:
         The disk can delete only a prefix, so all entries are removed, and those that stay are appended again.
         """
         out = []
-        for entry in list(self.entries.values()):
+        for entry in list(self.entries.values()) if any(map(self._matches.get, wanted)) else ():
             self._remove(entry.position)
             matches = columns.unpack(columns.UINT32, entry.numbers)
             matching = [number for number in matches if number in wanted]
@@ -140,6 +143,8 @@ class PausedQueue:
                 out.append((entry, columns.pack(columns.UINT32, matching)))
             if rest:
                 self.put(entry, columns.pack(columns.UINT32, rest), again=entry.envelope.again)
+        for number in wanted:
+            del self._matches[number]
         return out
 
     # Persistence ------------------------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ in the queue, because none of them can have been sent.
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from itertools import islice, takewhile
+from itertools import takewhile
 
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import Entries, ordinary_envelope
@@ -111,9 +111,8 @@ class Reservations:
         """
         earliest = self.earliest
         if self._progress.is_connected and earliest is not None and earliest is self._ranges.get(number):
-            last, entries = earliest.last, self._queue.entries
-            ahead = islice(self._progress.ready, AHEAD)
-            if sum(1 for position in ahead if position <= last and position in entries) < AHEAD:
+            head, queue = self._progress.next_to_send(), self._queue
+            if head is None or queue.entries.fit(head.position, earliest.last, AHEAD - 1, queue.bytes):
                 return True
         return self._queue.half_empty
 
@@ -149,14 +148,10 @@ class Reservations:
         if not positions:
             return
         assert positions[-1] <= reserved.last, f"subscription {number} is given more than {RESERVED}"
-        has_live_behind = positions.start < next(reversed(self._queue.entries), 0)
         reserved.next = positions.stop
         self._queue.add(positions.start, entries)
         self._queue.add_unstored(positions)
-        if has_live_behind:
-            self._progress.insert(positions)
-        else:
-            self._progress.schedule(positions)
+        self._progress.schedule_from(positions.start)
 
     def close(self, number: int) -> None:
         """End a subscription's reservation of queue positions. The unused positions are skipped from now on."""

@@ -155,7 +155,7 @@ class DurableSession(SessionQueue):
         return self.queue.bytes + self.paused.bytes
 
     def next_accepted_us(self) -> int | None:
-        first = next(filter(None, map(self.queue.entries.get, self.progress.ready)), None)
+        first = self.progress.next_to_send()
         return None if first is None else first.run[2]
 
     def push(self, chunk: Chunk, *, given: bool = False) -> Position:

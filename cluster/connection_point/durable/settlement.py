@@ -22,7 +22,8 @@ remove the notification if none is left. That does not count as a loss.
 from collections import deque
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from enum import Enum, auto
-from itertools import takewhile, zip_longest
+from itertools import groupby, zip_longest
+from operator import attrgetter
 
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import Envelope, OwedNotification
@@ -30,11 +31,12 @@ from cluster.connection_point.durable.losses import MAX_DELIVER, QUOTA, REJECTED
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.journal import DeadLetter, Journal
 from cluster.connection_point.queue.interface import HeldSubscription
-from cluster.helpers.empty import NO_DEQUE
 from cluster.wire import columns
 from cluster.wire.columns import Column
 from cluster.wire.frames import REASON_BYTES
 from cluster.wire.sequences import consecutive
+
+_numbers = attrgetter("envelope.numbers")
 
 
 class Reader(Enum):
@@ -52,7 +54,7 @@ class Settlement:
     """Removes notifications from one session's queue, and calls `changed` whenever the session needs saving."""
 
     __slots__ = (
-        "_client_id", "_droppable", "_journal", "_losses", "_progress", "_queue", "_searched_upto", "_subscriptions",
+        "_client_id", "_journal", "_losses", "_progress", "_queue", "_searched_upto", "_subscriptions",
         "blocks_all", "changed", "max_deliver", "may_block", "reader", "reports_handed", "waited_ms",
     )  # fmt: skip
 
@@ -79,8 +81,7 @@ class Settlement:
         self.reader = Reader.AWAY
         self.waited_ms = 0
         """How long publishers have waited since the reader's last progress, except on its present connection."""
-        self._droppable: deque[int] = NO_DEQUE  # the positions up to `_searched_upto` that no `block` protects
-        self._searched_upto = 0
+        self._searched_upto = 0  # up to this position, `_trim_after` has dropped what it may
         self._subscriptions = subscriptions
         self._queue = queue
         self._progress = progress
@@ -185,13 +186,13 @@ class Settlement:
         return True
 
     def attach(self) -> None:
-        self.reader, self._droppable, self._searched_upto = Reader.CONNECTED, NO_DEQUE, 0
+        self.reader, self._searched_upto = Reader.CONNECTED, 0
 
     def await_reader(self, *, is_expected: bool) -> None:
         """Set the state of a session without a connection. Only one with a `block` subscription waits for a reader."""
         is_expected = is_expected and any(map(self._is_blocking, self._subscriptions.values()))
         self.reader = Reader.EXPECTED if is_expected else Reader.AWAY
-        self._droppable, self._searched_upto = NO_DEQUE, 0
+        self._searched_upto = 0
         self._queue.usage.reader_changed()
 
     def give_up_reader(self) -> None:
@@ -281,6 +282,7 @@ class Settlement:
                     self._trim_after(entry.position, is_too_long)
                     return
                 self._drop(entry, QUOTA)
+            self._progress.list_more()
             del ready[spared]
 
     def _trim_after(self, position: int, is_too_long: Callable[[], bool]) -> None:
@@ -288,18 +290,20 @@ class Settlement:
         queue, entries = self._queue, self._queue.entries
         if all(map(self._is_blocking, self._subscriptions.values())):
             return
+        held, progress = self._subscriptions, self._progress
+        unprotected = {one for one in entries.subscriptions() if one not in held or not self._is_blocking(held[one])}
         # Each notification is examined once, because this runs for every batch while the queue is full.
-        new = takewhile(self._searched_upto.__lt__, reversed(entries))
-        self._droppable = self._droppable or deque()
-        self._droppable += reversed([one for one in new if not self.blocks(entries[one].numbers)])
-        self._searched_upto = queue.next - 1
-        while self._droppable and is_too_long():
-            entry = entries.get(oldest := self._droppable.popleft())
-            is_unsent = oldest > position and oldest not in self._progress.flight
-            if entry is not None and is_unsent and not self.blocks(entry.numbers):
+        for entry in entries.matching(unprotected, after=max(self._searched_upto, position)):
+            if not is_too_long():
+                break
+            self._searched_upto = entry.position
+            if entry.position not in progress.flight and not self.blocks(entry.numbers):
                 self._drop(entry, QUOTA)
-        if len(self._progress.ready) > 2 * len(entries):  # a reader that has stopped never skips the dropped positions
-            self._progress.ready = deque(filter(entries.__contains__, self._progress.ready))
+        else:
+            self._searched_upto = queue.next - 1
+        if len(progress.ready) > 2 * len(entries):  # a reader that has stopped never skips the dropped positions
+            progress.ready = deque(filter(entries.__contains__, progress.ready))
+            progress.list_more()
 
     def _drop(self, entry: OwedNotification, reason: str, error: str = "") -> None:
         """Remove a notification and record the loss. It becomes a dead letter, unless the quota is the reason."""
@@ -323,23 +327,39 @@ class Settlement:
         Args:
             keeps_redeliveries: Also keep the notifications that were sent on an earlier connection.
         """
-        progress, removed = self._progress, []
-        for entry in list(self._queue.entries.values()):
-            is_with_client = entry.position in progress.flight and entry.position not in progress.delayed
-            if is_with_client or (keeps_redeliveries and entry.position in progress.deliveries):
-                continue
-            numbers = columns.u32(entry.numbers)
-            known = numbers[numbers < len(live)]  # `live` does not cover subscriptions closed before a restart
-            kept = known[live[known]]
-            if len(kept) < len(numbers):
-                self.narrow(entry, kept.tobytes())
-                removed += [] if len(kept) else [entry]
-        return removed
+        entries, progress = self._queue.entries, self._progress
+        # `live` does not cover subscriptions closed before a restart.
+        closed = {number for number in entries.subscriptions() if number >= len(live) or not live[number]}
+        if not closed:
+            return []
+        spared = progress.flight.keys() - progress.delayed.keys()  # those with the client
+        if keeps_redeliveries:
+            spared |= progress.deliveries.keys()
+        return self._without([one for one in entries.matching(closed) if one.position not in spared], closed)
 
     def narrow_all(self, wanted: Container[int]) -> None:
         """Narrow every notification to the `wanted` subscriptions, even those in flight."""
-        for entry in list(self._queue.entries.values()):
-            self._narrow_to(entry, wanted)
+        entries = self._queue.entries
+        if entries.count and (unwanted := {number for number in entries.subscriptions() if number not in wanted}):
+            self._without(entries.matching(unwanted), unwanted)
+
+    def _without(self, entries: Iterable[OwedNotification], unwanted: Container[int]) -> list[OwedNotification]:
+        """Take these subscriptions off the notifications, and return those that are removed because none is left."""
+        removed: list[OwedNotification] = []
+        for numbers, alike in groupby(entries, _numbers):
+            if kept := [number for number in columns.unpack(columns.UINT32, numbers) if number not in unwanted]:
+                for entry in alike:
+                    self._queue.narrow(entry, columns.pack(columns.UINT32, kept))
+            else:
+                removed += alike
+        if positions := [entry.position for entry in removed]:
+            for position in filter(self._progress.deliveries.__contains__, positions):
+                self._losses.record_closed(position)
+            for first, last in consecutive(positions):  # a subscription's whole backlog goes in a few steps
+                for settled in self._queue.remove(first, last):
+                    self._progress.release(settled)
+            self.changed()
+        return removed
 
     def _narrow_to(self, entry: OwedNotification, wanted: Container[int]) -> None:
         numbers = columns.unpack(columns.UINT32, entry.numbers)

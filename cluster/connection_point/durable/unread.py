@@ -38,9 +38,9 @@ class UnreadSubscriptions:
         if newly_paused:
             self.has_set_aside = True
             self._paused.pause(newly_paused)
-            for entry in list(self._queue.entries.values()):
+            for entry in self._queue.entries.matching(wanted):
                 active, aside = self._paused.split(entry.numbers)
-                if aside and entry.position not in kept:
+                if entry.position not in kept:
                     self._paused.put(entry, aside, again=self._progress.may_be_at_client(entry.position))
                     self._settlement.narrow(entry, active)
                     moved += 1

@@ -174,11 +174,9 @@ class LeavingMembers:
                 exchanges[exchange.position].append(exchange)
         options = {number: carried_options(durable.subscriptions[number].filter) for number in leavers}
         sent, unsent = [], []
-        for entry in list(durable.queue.entries.values()):
+        for entry in durable.queue.entries.matching(leavers.keys()):
             numbers = unpack(UINT32, entry.numbers)
             leaving = [number for number in numbers if number in leavers]
-            if not leaving:
-                continue
             message = SharedMessage(entry.run, entry.sequence, entry.payload)
             was_sent = durable.progress.may_be_at_client(entry.position)
             if was_sent:

@@ -5,7 +5,7 @@ chunk       a batch of notifications in columnar form
 flight      the client's credit: notifications sent and not yet consumed
 drops       dropped notifications that are not yet counted or reported
 conflation  finds superseded notifications for the policy latest_per_key
-match_index finds the notifications of one subscription in a long queue
+match_index  finds the notifications of one subscription in a long queue
 outbox      the in-memory queue and its overflow policies
 recent      a bounded history of deliveries and drops, for `kittiwake why`
 residence   the state of a session's move

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from cluster.client.core.positions import Positions
 from cluster.client.core.publishing import Publishing
 from cluster.client.core.requests import NO_NUMBER, Requests
+from cluster.connection_point.durable import delivery_progress
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.paused_queue import PausedQueue
 from cluster.connection_point.durable.queue import UnsettledQueue
@@ -97,7 +98,9 @@ def _check_progress(progress: DeliveryProgress) -> None:
     queue = progress._queue
     assert all(position in queue.entries for position in progress.flight)
     assert all(position in queue.entries for position in progress.deliveries)
-    assert progress.delayed.keys() <= {*progress.flight, *progress.ready}
+    unlisted = queue.entries.positions_from(progress._unlisted_from) if progress._unlisted_from else ()
+    assert progress.delayed.keys() <= {*progress.flight, *progress.ready, *unlisted}
+    assert not progress._unlisted_from or len(progress.ready) > delivery_progress.SPARED_MAX + 1
     assert progress.retries.keys() <= progress.deliveries.keys()
     assert all(position in queue.entries for position in progress.exempt)
     assert len(progress.flight) <= min(progress._used, progress.window) + len(progress.exempt)

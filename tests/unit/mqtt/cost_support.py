@@ -1,5 +1,6 @@
 """Counts the function calls of the state machines."""
 
+import contextlib
 import sys
 from pathlib import Path
 
@@ -9,8 +10,9 @@ SOURCE = str(Path(cluster.__file__).parent)
 HARNESS = str(Path(SOURCE, "testing"))
 
 
-def calls_of(work):
-    """Return how often `work` enters a Python function of the state machines."""
+@contextlib.contextmanager
+def counted_calls():
+    """Yield a function that returns how often the block has entered a Python function of the state machines."""
     calls = 0
 
     def count(frame, event, _):
@@ -21,7 +23,12 @@ def calls_of(work):
     former = sys.getprofile()
     sys.setprofile(count)
     try:
-        work()
+        yield lambda: calls
     finally:
         sys.setprofile(former)
-    return calls
+
+
+def calls_of(work):
+    with counted_calls() as calls:
+        work()
+    return calls()
