@@ -192,7 +192,14 @@ class MqttConnection:
         """Whether the incomplete packet would be handled at once if it were whole."""
         if self.waits_to_publish:
             return False
-        return self._publishing.has_credit if self._reader.is_in_publish else self.login.is_in or not self.login.connect
+        if self._reader.partial_qos is None:
+            return self.login.is_in or self.login.connect is None
+        return self._publishing.has_credit
+
+    @property
+    def is_in_unacknowledged_publish(self) -> bool:
+        """Whether the incomplete packet has QoS 0, so that the client would not notice its loss."""
+        return self._reader.partial_qos == 0
 
     def overshoots_window(self, size: int) -> bool:
         return self._publishing.overshoots(size)

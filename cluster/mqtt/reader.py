@@ -119,9 +119,10 @@ class PacketReader:
         return self._needed if self._partial else 0
 
     @property
-    def is_in_publish(self) -> bool:
-        """Whether the incomplete packet is a PUBLISH."""
-        return bool(self._partial) and self._partial[0] in _PUBLISH_FLAGS
+    def partial_qos(self) -> int | None:
+        """The QoS of the incomplete packet, or None unless that is a PUBLISH."""
+        flags = _PUBLISH_FLAGS.get(self._partial[0]) if self._partial else None
+        return None if flags is None else flags[0]
 
     def feed(self, data: bytes) -> list[Packet | BrokenStream]:
         """Add bytes from the socket, and return the complete packets.

@@ -453,7 +453,9 @@ class MqttEndpoint(Sender):
                 owner.pending[self._number] = self
         elif is_drained:
             owner.turns.disconnected(self.connection)
-        if self.awaits_admission and self._number in owner.catching_up:  # as for a takeover, which closes the socket
+        # A takeover is about to close the socket. With QoS 1 or 2 the client sends the packet again, and reading it for
+        # a whole fleet that reconnects would bypass the pool.
+        if self.awaits_admission and self._number in owner.catching_up and protocol.is_in_unacknowledged_publish:
             owner.uploads.admit_now(self._number)
         elif self.awaits_admission:  # the frames from the broker may have brought credit
             owner.uploads.request(self._number)

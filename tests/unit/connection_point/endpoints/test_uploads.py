@@ -266,15 +266,16 @@ def test_a_subscriber_that_the_pool_waits_for_is_read(is_forwarded):
     assert site.is_acknowledged(subscriber)
 
 
-def test_the_upload_of_a_client_that_has_reconnected_is_read_before_its_socket_is_closed():
+@pytest.mark.parametrize(("qos", "accepted"), [(0, 1), (1, 0)])
+def test_a_takeover_admits_a_waiting_upload_only_if_the_client_will_not_send_it_again(qos, accepted):
     site = Site()
     site.stall()
     camera = site.login("mqtt")
-    site.send(camera, MQTT_UPLOAD)
+    site.send(camera, encode(PublishPacket("camera", bytes(SIZE), qos, packet_id=qos), 4))
     site.protocols[4] = "mqtt"
     site.feed(FORWARDER, ClientConnected(4, protocol="mqtt"))
     site.send(4, encode(ConnectPacket(version=4, client_id=f"client-{camera}"), 4))
-    assert site.roles[FORWARDER].gauges()["accepted"] == 1
+    assert site.roles[FORWARDER].gauges()["accepted"] == accepted
 
 
 @PROTOCOLS
