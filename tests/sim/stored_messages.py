@@ -52,7 +52,9 @@ def check_references_on_disk(disk, sessions):
                 continue
             state = decode_state(rows.state)
             for position, number in enumerate(_numbers_in(segment), first):
-                is_settled = position <= state.upto or any(low <= position <= high for low, high in state.settled)
+                is_settled = position <= max(state.upto, rows.upto) or any(
+                    low <= position <= high for low, high in state.settled
+                )
                 require(
                     is_settled or number in stored, f"freed: the disk lacks position {position} of {state.client_id}"
                 )

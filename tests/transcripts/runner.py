@@ -38,7 +38,9 @@ from cluster.connection_point.journal import (
     DeadLetter,
     Discard,
     DiscardAside,
+    RemoveBlock,
     RemoveSubscription,
+    SaveBlock,
     SaveSubscription,
     SaveWatermarks,
     Write,
@@ -534,6 +536,8 @@ def show_write(write: Write) -> str:
     match write:
         case DeadLetter():
             return name
+        case SaveBlock(first) | RemoveBlock(first):
+            return f"{name} {first}"
         case SaveWatermarks(sequences):
             shown = (f"{publisher}/{instance} up to {upto}" for (publisher, instance), upto in sequences.items())
             return f"{name} {', '.join(shown)}"

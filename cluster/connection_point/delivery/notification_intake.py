@@ -139,7 +139,9 @@ class NotificationIntake:
         unstored: list[int] = []  # the runs whose acknowledgement waits for the disk
         taken: list[int] = []  # those whose watermarks are saved, to detect duplicates after a restart
         summaries = SummaryAudience(message, self._table.placed) if message.summaries else None
-        sole_digest = digest_of(names[0][0]) if len(names) == 1 else None  # computed once for all subscribers
+        # These two are computed once for all subscribers.
+        has_whole_messages = MARK in message.payload
+        sole_digest = digest_of(names[0][0]) if len(set(map(_publisher, names))) == 1 else None
         former_members = self._leavers.former
         for number, chunk, runs, chosen in shares(message, names):
             if number in former_members and (former := former_members[number]).is_matched_in(chunk):
@@ -165,12 +167,7 @@ class NotificationIntake:
             if message.written or session.subscriptions.serving:
                 record_retransmissions(session, chunk, message.written)
             repeated_splits: Collection[int | None] = ()
-            if (
-                duplicates
-                or session.durable is not None
-                or session.subscriptions.shared_any
-                or session.queue.marks is not None
-            ):
+            if duplicates or session.subscriptions.shared_any or session.queue.marks is not None:
                 # A duplicate is not queued, but its first copy may still be beyond the queue's limit. Acknowledging the
                 # duplicate at once would unblock the publisher too early.
                 known = duplicates - late if late and session.queue.had_marks else duplicates
@@ -186,12 +183,13 @@ class NotificationIntake:
                     self._prompt.hold(session, None, tokens, duplicate_runs)
             if summaries is not None:
                 chunk = summaries.addressed(session, chunk)
-            chunk = self._permitted(session, chunk)
+            chunk = self._permitted(session, chunk, has_whole_messages)
             if session.durable is not None and chunk.run:
                 taken += runs  # even if nothing is queued: a rule often consumes a reading silently
             listed = session.queue.publishers.current
             if chunk.run and listed is not None and (sole_digest is None or sole_digest not in listed):
-                deduplication.received_from(session.queue, map(_publisher, chunk.runs))
+                publishers = map(_publisher, chunk.runs) if sole_digest is None else [names[0][0]]
+                deduplication.received_from(session.queue, publishers)
             chunk = self._filter(session, chunk, is_addressed)
             if session.rule_subscriptions and len(chunk):
                 chunk, results = self._rule_runner.take(session, chunk)
@@ -287,7 +285,7 @@ class NotificationIntake:
             chunk = chunk.select(np.array([at for at, index in enumerate(chosen) if index not in duplicates], np.int64))
         return chunk, repeated
 
-    def _permitted(self, session: Session, chunk: Chunk) -> Chunk:
+    def _permitted(self, session: Session, chunk: Chunk, has_whole_messages: bool) -> Chunk:
         """Return the notifications of the session's live subscriptions that its user may receive."""
         subscriptions = session.subscriptions
         if subscriptions.replays and chunk.run:
@@ -296,7 +294,7 @@ class NotificationIntake:
             chunk = chunk.only(subscriptions.live)
         if session.guard is not None and len(chunk):
             chunk = session.guard.admitted(chunk)
-        return without_forbidden(self._table, session, chunk) if MARK in chunk.payload else chunk
+        return without_forbidden(self._table, session, chunk) if has_whole_messages and MARK in chunk.payload else chunk
 
     def _filter(self, session: Session, chunk: Chunk, is_addressed: bool) -> Chunk:
         """Return the notifications that the session still wants."""
@@ -316,6 +314,6 @@ class NotificationIntake:
         position = session.queue.push(chunk)
         if session.durable is None:  # a durable session is flushed once the notifications are on disk
             self._table.touched[session.key & SESSION_MASK] = session
-        if not session.queue.admits(position):
+        if position and not session.queue.admits(position):
             self._tokens.hold_until_admitted(session, position, [tokens[run] for run in runs])
         self._prompt.hold(session, chunk, tokens, runs)

@@ -30,6 +30,7 @@ Each file uses only those above it:
     delivery_progress  the send order, the notifications in flight, and delivery counts
     losses             removed notifications that the client has not been notified of
     settlement         acknowledgements, dead letters, the quota and closed subscriptions
+    backpressure       when the queue makes publishers wait
     reservations       positions reserved for a new subscription's retained messages
     paused_queue       the notifications of subscriptions that the client has set aside
     unread             moves notifications between the queue and the paused queue

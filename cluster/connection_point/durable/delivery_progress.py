@@ -68,7 +68,7 @@ class StoredWindow(Enum):
     STORED = auto()
 
 
-class Freed(msgspec.Struct, frozen=True):
+class Freed(msgspec.Struct, frozen=True, gc=False):
     """The receive window capacity that a client regains once a batch of journal writes is on disk."""
 
     connection: int  # the value of `DeliveryProgress._connection` when the capacity was freed

@@ -58,7 +58,7 @@ def export(session: DurableSession) -> tuple[bytes, bytes, list[OwedNotification
     """Return (encoded state, encoded delivery counts, notifications), which the new home passes to `take_over`."""
     assert not session.is_connected, f"{session.client_id} is connected"
     return (
-        msgspec.msgpack.encode(session.state(session.upto)),
+        msgspec.msgpack.encode(session.state()),
         msgspec.msgpack.encode(session.progress.deliveries),
         list(session.queue.entries.values()),
     )
@@ -94,7 +94,7 @@ def take_over(
     session.name, session.receives, session.takes_originals = state.name, state.receives, state.takes_originals
     session.mqtt = state.mqtt
     session.publishers.inherit(state.recent_digests)
-    session.usage.is_owned, session.identity = session.is_owned or state.owned, state.identity or session.identity
+    session.is_owned, session.identity = session.is_owned or state.owned, state.identity or session.identity
     session.losses.restore(state.unreported, state.reported)
     queued_here = session.queue.put_before(state.upto, state.next_position, state.settled, entries)
     progress = session.progress

@@ -1,7 +1,7 @@
 """A durable session's queue of notifications, and its positions that are *settled*: acknowledged or removed.
 
 Positions are assigned in order. Each is unsettled, settled, or reserved for retained messages
-(`reservations.py`). Settled positions are stored as a low watermark plus ranges above it.
+(`reservations.py`). Settled positions are stored as an offset plus ranges above it.
 """
 
 from collections.abc import Iterable, Iterator
@@ -29,8 +29,8 @@ class _UnsavedSegment(msgspec.Struct, gc=False):
 
 class UnsettledQueue:
     __slots__ = (
-        "_config", "_number", "_unsaved", "bytes", "discarded", "entries", "has_removed", "next", "settled",
-        "stored", "unstored", "usage",
+        "_config", "_number", "_settled_upto", "_unsaved", "bytes", "discarded", "entries", "has_new_gaps", "next",
+        "settled", "stored", "unstored", "usage",
     )  # fmt: skip
 
     def __init__(self, number: int, usage: SessionUsage, config: Durable) -> None:
@@ -44,12 +44,13 @@ class UnsettledQueue:
         """All positions up to this one are on disk, except those in `unstored`."""
         self.unstored: set[int] = NO_SET
         """Queue positions that were filled out of order and are not on disk yet."""
-        self.settled = Ranges()
-        """The acknowledged or removed positions that follow the first unacknowledged one."""
         self.discarded = 0
-        """All notifications up to this position are acknowledged or removed, and deleted from disk."""
-        self.has_removed = False
-        """Whether a notification has been removed since the last `gather`."""
+        """The stored *offset*: all positions up to this one are settled, and their segments are deleted."""
+        self._settled_upto = 0  # all positions up to this one are settled; at least `discarded`
+        self.settled = Ranges()
+        """The settled positions above `_settled_upto`."""
+        self.has_new_gaps = False
+        """Whether a notification has been removed out of order since the last `gather`."""
         self._unsaved: list[_UnsavedSegment] = NO_LIST
 
     def __len__(self) -> int:
@@ -105,8 +106,11 @@ class UnsettledQueue:
             positions = range(start, start + len(entries.messages))
             self.bytes -= entries.size
             self.usage.release(entries)
-            self.settled.add_range(start, positions.stop - 1)
-            self.has_removed = True
+            if start == self._settled_upto + 1:
+                self._settled_upto = positions.stop - 1
+            else:
+                self.settled.add_range(start, positions.stop - 1)
+                self.has_new_gaps = True
             removed.append(positions)
         return removed
 
@@ -156,29 +160,23 @@ class UnsettledQueue:
     def unsaved_positions(self) -> Iterator[int]:
         return chain.from_iterable(range(one.first, one.last + 1) for one in self._unsaved)
 
-    def follows_from_segments(self, upto: int, saved_next: int) -> bool:
-        """Return whether a restart after the next `gather` would find this queue without a newly saved state.
-
-        A restart queues all positions of the stored segments that the saved state does not list as settled, and takes
-        `next` from the last segment, or else from the state (`saved_next`). Only whole segments are deleted.
-        """
-        if not self.has_removed:
-            return True
-        if not self._unsaved:
-            return upto + 1 == self.next == saved_next
-        segment = self._unsaved[0]  # it must be the whole queue, so that all earlier segments are deleted
-        return segment.first == upto + 1 and self.entries.count == self.next - segment.first == segment.last - upto
-
-    def gather(self, upto: int) -> list[Write]:
-        """Return the writes that save the new notifications, and delete the settled ones up to `upto`."""
-        unsaved, self._unsaved = self._unsaved, NO_LIST
-        writes: list[Write] = [Append(self._number, one.first, one.last, encode_segment(one.parts)) for one in unsaved]
-        self.has_removed = False
-        if upto > self.discarded:
-            self.settled.forget(upto)
-            self.discarded = upto
-            writes.append(Discard(self._number, upto))
+    def gather(self, first_reserved: int | None) -> list[Write]:
+        """Return the writes that save the new notifications, and advance the offset."""
+        # The NamedTuple constructor takes twice as long as tuple.__new__.
+        writes: list[Write] = [
+            tuple.__new__(Append, (self._number, one.first, one.last, encode_segment(one.parts)))
+            for one in self._unsaved
+        ]
+        self._unsaved, self.has_new_gaps = NO_LIST, False
+        if (upto := self.upto(first_reserved)) > self.discarded:
+            self.start_after(upto)
+            writes.append(tuple.__new__(Discard, (self._number, upto)))
         return writes
+
+    def start_after(self, upto: int) -> None:
+        """Set the offset."""
+        self.discarded = self._settled_upto = upto
+        self.settled.forget(upto)
 
     # Migration --------------------------------------------------------------------------------------------------------
 
@@ -202,8 +200,7 @@ class UnsettledQueue:
         first = queued_here[0].position if queued_here else self.next
         first_used_here = min((first, *(low for low, _ in self.settled.pairs())))
         assert former_next <= first_used_here, "the former home has given positions of this one"
-        self.discarded = upto
-        self.settled.forget(upto)
+        self.start_after(upto)
         self.add_all(entries)
         settled_here, self.settled = self.settled.pairs(), Ranges()
         # The unused positions between the two connection points' ranges count as settled.

@@ -38,7 +38,7 @@ def _restore_settings(session: DurableSession, saved: SavedSession, state: Saved
     session.expires_s = state.expiry_under(config.default_expires_s)
     session.settlement.max_deliver = state.max_deliver
     session.name = state.name or saved.session
-    session.usage.is_owned, session.identity, session.receives = state.owned, state.identity, state.receives
+    session.is_owned, session.identity, session.receives = state.owned, state.identity, state.receives
     session.takes_originals = state.takes_originals
     session.mqtt = state.mqtt
     session.context = state.context
@@ -63,10 +63,10 @@ def _restore_queues(
     # Segments from position ASIDE on belong to paused subscriptions (`paused_queue.py`).
     queued = [one for one in saved.segments if one[0] < ASIDE]
     aside = saved.segments[len(queued) :]
-    queue.next = max([state.next_position, *(last + 1 for _, last, _ in queued)])
-    queue.stored = queue.next - 1
     queue.settled = Ranges(state.settled)
-    queue.discarded = state.upto
+    queue.start_after(max(state.upto, saved.upto))  # the offset is saved more often than the state
+    queue.next = max([state.next_position, saved.upto + 1, *(last + 1 for _, last, _ in queued)])
+    queue.stored = queue.next - 1
     if state.has_set_aside or state.aside or aside:
         session.enable_pausing().has_set_aside = state.has_set_aside
         session.paused.restore(state.aside, _unsettled(session, aside, messages), aside[-1][1] if aside else 0)
@@ -103,7 +103,7 @@ def _restore_progress(session: DurableSession, saved: SavedSession, state: Saved
         progress.retries = {position: retry for position, retry in state.retries.items() if position in queue.entries}
     session.settlement.narrow_all(session.redelivered_for)
     # That has settled the notifications of closed subscriptions, but the client may still acknowledge them.
-    progress.sent = max((session.state(session.upto).sent, *progress.deliveries))
+    progress.sent = max((session.state().sent, *progress.deliveries))
     reservation = session.reservations.earliest  # nothing behind it was sent
     last_sendable = queue.stored if reservation is None else reservation.last
     # Under an older release, the client may have been further than one window into this queue.

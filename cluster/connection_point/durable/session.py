@@ -1,7 +1,20 @@
-"""One durable session: its subscriptions, its connection, and the writes that store it.
+"""One durable session: its queue, its subscriptions, its connection, and the writes that store it.
 
 The session owns the parts that the package's docstring lists, and has the operations that span several of them. Callers
 use a part directly for anything else, as in `session.settlement.reject(...)`.
+
+A notification passes through it in this order:
+
+    push            appends it to the queue, or to the paused queue
+    gather          returns its write, when the journal closes a batch
+    on_disk         lets it be sent
+    take            returns it for sending, within the client's window
+    acknowledge     removes it
+    gather          returns the write that records that
+    on_disk         frees its slot in the window
+
+Appending, and acknowledging in order, write only a reference and an offset. Any other change must call `save`, which
+makes the next `gather` write the session's whole state.
 """
 
 from collections.abc import Collection, Iterable
@@ -11,6 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.config import Durable, Flow
+from cluster.connection_point.durable.backpressure import Backpressure
 from cluster.connection_point.durable.batches import NotifyBatch
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress, Freed, StoredWindow
 from cluster.connection_point.durable.entries import Entries, OwedNotification
@@ -49,7 +63,7 @@ _NONE_PAUSED = PausedQueue(0, SessionUsage(SharedUsage(MessageStore(Journal()), 
 """The paused queue of all sessions that have never set a subscription aside. It stays empty."""
 
 
-class _Receipt(msgspec.Struct, frozen=True):
+class _Receipt(msgspec.Struct, frozen=True, gc=False):
     """The changes that take effect once the writes of one `gather` call are on disk."""
 
     last: int
@@ -83,57 +97,51 @@ class DurableSession(SessionQueue):
         frame_bytes: int,
     ) -> None:
         super().__init__()
+        self._config = config
+        self.journal = journal
+        self._is_outdated = True  # whether the next `gather` must write the state
+
+        # The session and its owner.
         self.number = number
         self.name = number
         """The session id that the client knows: the number under which the session was first created."""
         self.client_id = client_id
+        self.is_owned = False
+        """Whether the session has ever belonged to a user. If so, its stored filters may include that permission."""
         self.identity = ""
-        """The `Permission.identity` of the session's user."""
-        self.usage = SessionUsage(usage, number)
-        self.takes_originals = False
-        """The `Hello.takes_originals` of the latest login, which also applies while the client is away."""
+        """The `Permission.identity` of that user."""
         self.receives: str | None = None
         """The user's receive permission when the session's rules built their state; None if it never had a rule."""
+
+        # The latest login, whose settings also apply while the client is away.
+        self.instance = 0
+        self.expires_s = config.default_expires_s
+        self.takes_originals = False
         self.mqtt: MqttState | None = None
         """The packet identifiers and will message, if an MQTT client has used the session."""
-        self.instance = 0  # of the client that connected last
-        self.expires_s = config.default_expires_s
-        self._config = config
+        self.detached_ms: int | None = None
+        """When the last connection ended; None while connected, and after a restart until `Deadlines` checks it."""
+
+        # The subscriptions.
         self.subscriptions: dict[int, HeldSubscription] = {}
         self.context: dict[str, Scalar] = {}
         """The values of the `$names` in the session's subscriptions."""
         self.context_retained: set[int] = NO_SET
         """The subscriptions that get retained messages again whenever the client changes its filter variables."""
-        self.detached_ms: int | None = None
-        """When the last connection ended; None while connected, and after a restart until `Deadlines` checks it."""
-        self.journal = journal
-        self._is_outdated = True
-        """Whether the stored state lacks a change other than new and acknowledged notifications."""
-        self._saved_next = 0  # the `next_position` of the stored state
-        self.queue = UnsettledQueue(number, self.usage, config)
-        self.progress = DeliveryProgress(self.queue, config, flow, frame_bytes)
+
+        # The parts, each of which uses only those before it.
+        self.usage = SessionUsage(usage, number)
+        self.queue = queue = UnsettledQueue(number, self.usage, config)
+        self.progress = progress = DeliveryProgress(queue, config, flow, frame_bytes)
         self.losses = Losses()
-        self.paused = _NONE_PAUSED
         self.settlement = Settlement(
-            client_id,
-            config.max_deliver,
-            self.subscriptions,
-            self.queue,
-            self.progress,
-            self.losses,
-            journal,
-            self.save,
+            client_id, config.max_deliver, self.subscriptions, queue, progress, self.losses, journal, self.save
         )
-        self.reservations = Reservations(usage.messages, self.queue, self.progress, self.settlement)
+        self._backpressure = Backpressure(queue, progress, self.settlement, self.residence)
+        self.reservations = Reservations(usage.messages, queue, progress, self.settlement)
+        self.paused = _NONE_PAUSED
         self.unread: UnreadSubscriptions | None = None
         """None until a subscription is set aside, which saves memory in most sessions."""
-
-    def save(self, *, can_wait: bool = False) -> None:
-        self._is_outdated = True
-        self.journal.changed(self, can_wait=can_wait)
-
-    def save_marks(self, marks: dict[tuple[str, int], int] | None) -> None:
-        self.journal.write(ForgetMarks(self.number) if marks is None else SaveMarks(self.number, marks))
 
     # The queue --------------------------------------------------------------------------------------------------------
 
@@ -161,7 +169,7 @@ class DurableSession(SessionQueue):
     def push(self, chunk: Chunk, *, given: bool = False) -> Position:
         """Append notifications to the queue, and schedule them for writing to disk.
 
-        Returns the position of the last one that can block its publisher, or 0 if none can. `given` flags the
+        Returns the last position for which a publisher may have to wait, or 0 if there is none. `given` flags the
         notifications as older than their subscription.
         """
         told_under = fingerprint(self.receives or "") if chunk.facts else b""
@@ -175,32 +183,32 @@ class DurableSession(SessionQueue):
         if self.reservations.initials or self.residence.shared_matches:  # the state has these, and a match changes them
             self._is_outdated = True
         self.journal.changed(self)
-        self.trim()
+        if self.unread is not None or self.queue.is_over_quota:
+            self.trim()
         if self.usage.shared.shortage is not None and positions and self.usage.holds_publishers() and self.keeps_up:
             return Position(positions[-1])  # whatever its policy, because the shared limit drops none of them
-        return Position(self.settlement.last_blocking(positions, entries.envelopes))
+        return Position(self._backpressure.last_blocking(positions, entries.envelopes))
+
+    def take_drops(self) -> list[Dropped]:
+        """Return the Dropped frames for the notifications removed since the last call."""
+        if not self.losses.unreported:
+            return []
+        self.save()
+        return self.losses.take(self.subscriptions)
+
+    # Limits -----------------------------------------------------------------------------------------------------------
 
     def space(self, number: int) -> int:
         """Return how many notifications a subscription can add without evicting any or delaying a publisher."""
-        queue, flight, flow = self.queue, self.progress.flight, self.progress.flow
-        if number in self.paused.numbers or not queue.half_empty:
-            return 0
-        if not self.is_connected:
-            return queue.space_to_half
-        # With a connection, the unsent notifications must also stay within half of the limit at which publishers wait.
-        head = self.progress.next_to_send()
-        if head is not None and not queue.entries.fit(
-            head.position, queue.next, len(queue), (flow.queue_bytes - 1) // 2
-        ):
-            return 0
-        unsent = len(queue) - len(flight)
-        return min(queue.space_to_half, (flow.queue_messages + 1) // 2 - unsent)
+        return 0 if number in self.paused.numbers else self._backpressure.space()
 
     def trim(self) -> None:
         """Drop the notifications that exceed the session's quota."""
-        if self.unread is not None and not self._is_spared_for_move:
+        if self._is_spared_for_move:
+            return
+        if self.unread is not None:
             self.unread.trim()
-        if self.queue.is_over_quota and not (self.is_prompt and self.is_connected) and not self._is_spared_for_move:
+        if not (self.is_prompt and self.is_connected):  # a prompt client's publishers wait instead
             self.settlement.trim()
 
     @property
@@ -229,35 +237,7 @@ class DurableSession(SessionQueue):
         return Position(0 if self.settlement.reader is Reader.AWAY else self.queue.next - 1)
 
     def admits(self, position: Position) -> bool:
-        """Return whether the unsent notifications up to `position` are within the limit at which publishers wait."""
-        if not self.may_block:
-            return True
-        if self.usage.shared.shortage is not None and position and self._waits_for_shared_limit(position):
-            return False
-        if (reader := self.settlement.reader) is not Reader.CONNECTED:
-            return reader is Reader.AWAY or not position or not self.queue.is_over_quota or self._is_spared_for_move
-        flow = self.progress.flow
-        is_short = self.queue.entries.count < flow.queue_messages and self.queue.bytes <= flow.queue_bytes
-        if is_short or (head := self.progress.next_to_send()) is None:
-            return True
-        return self.queue.entries.fit(head.position, position, flow.queue_messages, flow.queue_bytes)
-
-    def _waits_for_shared_limit(self, position: Position) -> bool:
-        if self.is_reader_away or self.residence.is_in_transit or not self.usage.holds_publishers():
-            return False
-        # A client may acknowledge only after its own publication is acknowledged. So waiting for what it has been sent
-        # could deadlock two clients that answer each other, and is the last resort.
-        if self.usage.shared.is_far_over:
-            return position > self.upto
-        head = self.progress.next_to_send() if self.is_connected else self.queue.entries.oldest
-        return head is not None and head.position <= position
-
-    def take_drops(self) -> list[Dropped]:
-        """Return the Dropped frames for the notifications removed since the last call."""
-        if not self.losses.unreported:
-            return []
-        self.save()
-        return self.losses.take(self.subscriptions)
+        return self._backpressure.admits(position) or (not self.is_connected and self._is_spared_for_move)
 
     # Subscriptions -----------------------------------------------------------------------------------------------
 
@@ -268,14 +248,9 @@ class DurableSession(SessionQueue):
     def save_normal_form(self, number: int, normal_form: bytes) -> None:
         self.save_subscription(number, self.subscriptions[number]._replace(normal_form=normal_form))
 
-    @property
-    def is_owned(self) -> bool:
-        """Whether the session has ever belonged to a user. If so, its stored filters may include that permission."""
-        return self.usage.is_owned
-
     def mark_owned(self, identity: str) -> None:
         if not self.is_owned or (identity and not self.identity):
-            self.usage.is_owned, self.identity = True, identity
+            self.is_owned, self.identity = True, identity
             self.save()
 
     def has_lost_owner(self, gate: Gate) -> bool:
@@ -453,7 +428,7 @@ class DurableSession(SessionQueue):
         before = self.queue.entries.count
         were_sent = self.settlement.acknowledge(positions)
         if self.queue.entries.count < before:
-            self.save(can_wait=can_wait and self.progress.is_half_free)
+            self.journal.changed(self, can_wait=can_wait and self.progress.is_half_free)
         return were_sent
 
     @property
@@ -467,6 +442,14 @@ class DurableSession(SessionQueue):
 
     # Persistence ------------------------------------------------------------------------------------------------------
 
+    def save(self, *, can_wait: bool = False) -> None:
+        """Write the state with the journal's current batch, or by the next tick if it `can_wait`."""
+        self._is_outdated = True
+        self.journal.changed(self, can_wait=can_wait)
+
+    def save_marks(self, marks: dict[tuple[str, int], int] | None) -> None:
+        self.journal.write(ForgetMarks(self.number) if marks is None else SaveMarks(self.number, marks))
+
     @property
     def upto(self) -> int:
         """The queue position up to which all notifications are acknowledged or removed."""
@@ -474,69 +457,78 @@ class DurableSession(SessionQueue):
 
     def gather(self) -> tuple[list[Write], _Receipt]:
         """Return the session's pending disk writes, and a receipt to pass to `on_disk` once they are done."""
-        queue, mqtt, upto = self.queue, self.mqtt, self.upto
-        if mqtt is not None and mqtt.closed:
-            needed = self.settlement.unacknowledged_subscriptions()
-            mqtt.closed = {number: text for number, text in mqtt.closed.items() if number in needed}
+        queue, reservations = self.queue, self.reservations
         out_of_order = list(queue.unstored.intersection(queue.unsaved_positions())) if queue.unstored else NO_LIST
-        has_exchanges = mqtt is not None and bool(mqtt.sent_range or mqtt.sent or mqtt.closed)
-        needs_state = self._is_outdated or has_exchanges or not queue.follows_from_segments(upto, self._saved_next)
-        writes = queue.gather(upto)
+        # An offset cannot record these: gaps in the acknowledgements, and exchanges that do not follow from positions.
+        is_irregular = queue.has_new_gaps or (self.mqtt is not None and (self.mqtt.sent or self.mqtt.closed))
+        writes = queue.gather(reservations.first_unused if reservations.serving else None)
         if self.unread is not None:
             writes += self.paused.gather()
-        if needs_state:
-            # Exchanges end without a call of `save`, so a state that has any is outdated from the start.
-            self._is_outdated, self._saved_next = has_exchanges, queue.next
-            writes.append(SaveSession(self.number, msgspec.msgpack.encode(self.state(upto))))
+        if self._is_outdated or is_irregular:
+            writes.append(self._gather_state())
         if self.progress.has_unsaved_counts:
             self.progress.has_unsaved_counts = False
             writes.append(SaveDeliveries(self.number, msgspec.msgpack.encode(self.progress.deliveries)))
-        return writes, _Receipt(queue.next - 1, self.progress.gather(), out_of_order, list(self.reservations.closed))
+        closed = reservations.closed.copy() if reservations.closed else NO_LIST
+        return writes, _Receipt(queue.next - 1, self.progress.gather(), out_of_order, closed)
 
-    def state(self, upto: int) -> SavedState:
-        queue, reservations, residence = self.queue, self.reservations, self.residence
-        peer = residence.peer
-        is_logging_in = self.is_connected and self.progress.stored_window is StoredWindow.OMITTED
-        is_cut = peer is not None and residence.is_cut  # most sessions have no peer, which saves the calls
-        return SavedState(
-            self.client_id,
-            self.instance,
-            self.expires_s,
-            self.settlement.max_deliver,
-            queue.next,  # next_position
-            upto,
-            queue.settled.pairs(),
-            0 if is_logging_in else self.progress.window + len(self.progress.exempt),  # all that may be in flight
-            self.losses.unreported,
-            reservations.saved_ranges() if reservations.serving else [],  # places
-            reservations.given() if reservations.initials else [],
-            self.name,
-            (peer, residence.handover) if peer is not None and residence.is_arriving else None,
-            peer if is_cut else None,  # frozen_to
-            self.marks is not None,  # moved
-            sorted(self.paused.numbers),  # aside
-            self.unread is not None and self.unread.has_set_aside,
-            self.usage.is_owned,
-            self.receives,
+    def _gather_state(self) -> SaveSession:
+        mqtt = self.mqtt
+        if mqtt is not None and mqtt.closed:
+            needed = self.settlement.unacknowledged_subscriptions()
+            mqtt.closed = {number: text for number, text in mqtt.closed.items() if number in needed}
+        # Exchanges end without a call of `save`, so a state that has any is outdated from the start.
+        self._is_outdated = mqtt is not None and bool(mqtt.sent_range or mqtt.sent or mqtt.closed)
+        return SaveSession(self.number, msgspec.msgpack.encode(self.state()))
+
+    def state(self) -> SavedState:
+        """Return what a restart or a move needs, besides the subscriptions, notifications and delivery counts."""
+        queue, progress, settlement = self.queue, self.progress, self.settlement
+        reservations, residence = self.reservations, self.residence
+        is_logging_in = progress.stored_window is StoredWindow.OMITTED and self.is_connected
+        state = SavedState(
+            client_id=self.client_id,
+            name=self.name,
+            owned=self.is_owned,
+            identity=self.identity,
+            receives=self.receives,
+            instance=self.instance,
+            expires_s=self.expires_s,
+            default_expires_s=self._config.default_expires_s,
+            takes_originals=self.takes_originals,
             mqtt=self.mqtt,
+            max_deliver=settlement.max_deliver,
+            blocks_all=settlement.blocks_all,
+            expects_reader=is_logging_in or settlement.reader is Reader.EXPECTED,
+            window=0 if is_logging_in else progress.window + len(progress.exempt),  # all that may be in flight
+            retries=progress.retries,
+            next_position=queue.next,
+            upto=self.upto,
+            settled=queue.settled.pairs(),
+            unreported=self.losses.unreported,
+            reported=self.losses.reported,
             context=self.context,
             context_retained=sorted(self.context_retained),
-            identity=self.identity,
             digests=self.publishers.digests,
-            reported=self.losses.reported,
-            shared_matches=residence.shared_matches if is_cut else None,
-            expects_reader=is_logging_in or self.settlement.reader is Reader.EXPECTED,
-            blocks_all=self.settlement.blocks_all,
-            retries=self.progress.retries,
-            takes_originals=self.takes_originals,
-            retransmitted=reservations.retransmitted() if reservations.serving else {},
-            default_expires_s=self._config.default_expires_s,
+            moved=self.marks is not None,
         )
+        if reservations.serving:
+            state.places, state.retransmitted = reservations.saved_ranges(), reservations.retransmitted()
+        if reservations.initials:
+            state.given = reservations.given()
+        if self.unread is not None:
+            state.aside, state.has_set_aside = sorted(self.paused.numbers), self.unread.has_set_aside
+        if (peer := residence.peer) is not None and residence.is_arriving:
+            state.arriving = peer, residence.handover
+        elif peer is not None and residence.is_cut:
+            state.frozen_to, state.shared_matches = peer, residence.shared_matches
+        return state
 
     def on_disk(self, receipt: Any) -> None:
         """Apply the changes that were waiting for the writes with this receipt."""
         assert isinstance(receipt, _Receipt), "a receipt of somebody else"
-        self.queue.stored = max(self.queue.stored, receipt.last)
+        if receipt.last > self.queue.stored:
+            self.queue.stored = receipt.last
         if receipt.out_of_order:
             self.queue.unstored = self.queue.unstored.difference(receipt.out_of_order) or NO_SET
         if receipt.closed:

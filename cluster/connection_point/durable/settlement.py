@@ -26,7 +26,7 @@ from itertools import groupby, zip_longest
 from operator import attrgetter
 
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
-from cluster.connection_point.durable.entries import Envelope, OwedNotification
+from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.losses import MAX_DELIVER, QUOTA, REJECTED, Losses, dead_letter
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.journal import DeadLetter, Journal
@@ -228,16 +228,6 @@ class Settlement:
             if subscription is not None and self._is_blocking(subscription):
                 return True
         return False
-
-    def last_blocking(self, positions: range, envelopes: list[Envelope]) -> int:
-        """Return the last of these positions whose notification `blocks`, or 0 if none does."""
-        if self.reader is Reader.AWAY:
-            return 0
-        examined = None
-        for position, envelope in zip(reversed(positions), reversed(envelopes), strict=True):
-            if envelope is not examined and self.blocks((examined := envelope).numbers):
-                return position
-        return 0
 
     def _is_blocking(self, subscription: HeldSubscription) -> bool:
         return self.may_block and (self.blocks_all or subscription.policy.blocks)

@@ -69,13 +69,12 @@ class SharedUsage:
 class SessionUsage:
     """One session's part of the `SharedUsage`."""
 
-    __slots__ = ("_number", "is_owned", "messages", "shared")
+    __slots__ = ("_number", "messages", "shared")
 
     def __init__(self, shared: SharedUsage, number: int) -> None:
         self.shared = shared
         self.messages = shared.messages
         self._number = number
-        self.is_owned = False  # whether the session has ever belonged to a user
 
     def hold(self, entries: Entries) -> None:
         """Count notifications that one of the session's queues has taken."""

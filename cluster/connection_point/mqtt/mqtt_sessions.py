@@ -153,8 +153,7 @@ class MqttSessions:
         durable.journal.expects_pubacks &= can_wait  # this subscriber must not wait for a slower one
         session = self._table.sessions[durable.number]
         session.stalled_ms = None
-        subscriptions = session.subscriptions
-        if durable.unsettled or subscriptions.serving or subscriptions.replays or subscriptions.fetchers:
+        if session.needs_flush:
             self._table.touched[durable.number] = session
 
     def _publish_again(self, connection: Connection, session: Session, frame: PublishAgain) -> None:

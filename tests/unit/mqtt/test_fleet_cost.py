@@ -157,7 +157,7 @@ def test_messages_save_no_state_and_a_tick_adds_no_write_while_writes_are_freque
     fleet.wait(50)
     assert (len(saves), len(segments(fleet))) == (0, 1)
     fleet.wait(50)
-    assert (len(saves), len(segments(fleet))) == (1, 0)
+    assert (len(saves), len(segments(fleet))) == (0, 0)
 
 
 def test_a_shared_rule_costs_the_same_in_a_larger_fleet():

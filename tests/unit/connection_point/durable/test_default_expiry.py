@@ -49,6 +49,6 @@ def test_a_session_that_was_stored_with_the_former_default_gets_todays(fields, s
     surroundings = Journal(), SharedUsage(MessageStore(Journal()), config), config, Config().flow, 1 << 20
     session = DurableSession(1, "lab", *surroundings)
     session.expires_s, session.mqtt = stored_s, mqtt
-    state = msgspec.msgpack.encode(msgspec.structs.astuple(session.state(0))[:fields])
+    state = msgspec.msgpack.encode(msgspec.structs.astuple(session.state())[:fields])
     (restored,) = restore_sessions(Recovered([SavedSession(1, state, b"", [], [])], [], [], []), *surroundings)
     assert restored.expires_s == expected_s
