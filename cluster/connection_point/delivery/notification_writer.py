@@ -199,9 +199,9 @@ class NotificationWriter:
         progress = durable.progress
         batches: list[NotifyBatch] = []
 
-        def take(_: int) -> int:
+        def take(most_bytes: int) -> int:
             before = progress.used_bytes
-            batches.extend(durable.take(session.guard))
+            batches.extend(durable.take(session.guard, most_bytes))
             return progress.used_bytes - before
 
         if progress.ready and progress.is_open and progress.has_credit:

@@ -16,7 +16,6 @@ client holds it back as if it had just refused it. Skipping it instead would bre
 flags and the client's cumulative acknowledgements rely.
 """
 
-import sys
 from bisect import bisect
 from collections import deque
 from collections.abc import Collection, Iterable
@@ -255,7 +254,7 @@ class DeliveryProgress:
                 self.ready += more
 
     def take(
-        self, end: int, guard: Guard | None, withheld: list[OwedNotification], most_bytes: int = sys.maxsize
+        self, end: int, guard: Guard | None, withheld: list[OwedNotification], most_bytes: int
     ) -> list[NotifyBatch]:
         """Return the notifications that may be sent now, one batch per frame, and mark them as in flight.
 

@@ -17,6 +17,7 @@ Appending, and acknowledging in order, write only a reference and an offset. Any
 makes the next `gather` write the session's whole state.
 """
 
+import sys
 from collections.abc import Collection, Iterable
 from typing import Any
 
@@ -390,15 +391,15 @@ class DurableSession(SessionQueue):
         else:  # the stored window only flags queued notifications after a crash, so the first one can correct it
             self._is_outdated = True
 
-    def take(self, guard: Guard | None = None) -> list[NotifyBatch]:
+    def take(self, guard: Guard | None = None, most_bytes: int = sys.maxsize) -> list[NotifyBatch]:
         """Return the notifications that may be sent now, one batch per frame, and mark them as in flight.
 
-        Notifications that the guard rejects are settled instead.
+        Notifications that the guard rejects are settled instead. The one that reaches `most_bytes` is the last.
         """
         if not self.progress.ready:
             return []
         withheld: list[OwedNotification] = []
-        batches = self.progress.take(self.reservations.last_sendable, guard, withheld)
+        batches = self.progress.take(self.reservations.last_sendable, guard, withheld, most_bytes)
         for batch in batches if (counts := self.progress.deliveries) else ():
             half = max(1, self.settlement.max_deliver // 2)
             batch.suspects.extend(at for at, one in enumerate(batch.entries) if counts.get(one.position, 0) >= half)

@@ -319,7 +319,7 @@ def test_a_subscriber_that_waits_for_its_turn_is_neither_slow_nor_stalled(policy
     assert [number for number in fleet if len(site.got[number]) != len(publishers)] == []
 
 
-@pytest.mark.parametrize("is_persistent", [False])
+@pytest.mark.parametrize("is_persistent", [False, True])
 def test_while_memory_is_scarce_a_full_socket_holds_little_and_a_reader_gets_everything(is_persistent):
     site = Site()
     site.subscribe([1, 2], is_persistent=is_persistent)
