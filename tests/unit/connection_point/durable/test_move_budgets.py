@@ -65,13 +65,15 @@ async def test_the_queues_stay_bounded_after_a_move():
         assert 250_000 < gauge(local, "durable_bytes") <= 300_000
 
 
+@pytest.mark.parametrize(("limit", "count"), [("queue_bytes", 10), ("total_bytes", 9)])
 @conversation
-async def test_disconnecting_a_client_for_its_move_does_not_trim_its_queue():
-    async with LocalCluster(config=CONFIG) as local, durable(local, connection_point=1) as client:
+async def test_disconnecting_a_client_for_its_move_does_not_trim_its_queue(limit, count):
+    config = Config(layers=CONFIG.layers, durable=Durable(**{limit: 150_000}))
+    async with LocalCluster(config=config) as local, durable(local, connection_point=1) as client:
         await client.subscribe("n >= 0", policy="block")
-        await publish(local, range(20))
+        await publish(local, range(count))  # a quarter beyond `total_bytes`, this would wait for the client to read
         await local.admin.scale(connection_points=1)
-        assert gauge(local, "durable_bytes") > 200_000
+        assert gauge(local, "durable_bytes") > 20_000 * count
 
 
 @pytest.mark.full
