@@ -200,9 +200,12 @@ class NetEffect:
         return (EndSession, session) in self._deletions or write.last <= max(positions, default=-1)
 
     def writes(self) -> Iterator[tuple[Write, int, int]]:
-        """Yield the normal form: each write with its number of rows, and the bytes of data in those rows."""
+        """Yield the normal form: each write with its number of rows, and the bytes of data in those rows.
+
+        The sessions' rows ascend, so that a checkpoint's slices do not all rewrite the same pages.
+        """
         discards = (one for one in self._discards.values() if one is not self._offsets.get(one.session))
-        for write in chain(self._deletions.values(), discards, self._listening):
+        for write in chain(self._deletions.values(), sorted(discards), self._listening):
             yield write, 1, 0
         for session, rules in self._rules.items():
             for number, rule in rules.items():
@@ -212,12 +215,12 @@ class NetEffect:
                 for records in _chunks(chain(rule.snapshots.values(), *steps)):
                     yield SaveRule(session, number, [], records), len(records), sum(map(len, map(_data, records)))
         # The states come first, because they delete the offsets, and delivery counts are a column of their rows.
-        for state in self._states.values():
+        for state in _by_key(self._states):
             yield state, 1, len(state.state)
-        for offset in self._offsets.values():
+        for offset in _by_key(self._offsets):
             yield offset, 1, 0
-        groups: list[Iterable[Any]] = [self._deliveries.values(), *self._segments.values()]
-        for one in chain(*groups, *(held.values() for held in self._subscriptions.values())):
+        groups: list[Iterable[Any]] = [_by_key(self._deliveries), *_by_key(self._segments)]
+        for one in chain(*groups, *(held.values() for held in _by_key(self._subscriptions))):
             yield one, 1, len(one[-1])
         # The blocks come late, so that many are removed before their turn.
         for block in filter(None, self.blocks.values()):
@@ -233,6 +236,10 @@ def _pop_all[T](rows: dict[T, Any], keys: Iterable[T]) -> list[Any]:
     """Remove the keys, and return their values, with () for a missing one."""
     pop: Callable[..., Any] = rows.pop
     return list(map(pop, keys, repeat(())))
+
+
+def _by_key[T](rows: dict[int, T]) -> Iterator[T]:
+    return map(rows.__getitem__, sorted(rows))
 
 
 def _chunks[T](rows: Iterable[T]) -> Iterator[list[T]]:

@@ -188,8 +188,8 @@ class PostgresSessions:
         except KeyError as error:
             reason = f"slot {self._slot} has rows of a missing session {error}"
             raise StoreError(f"{self._postgres.name}: {reason}") from None
-        backlogs = ((one.session, one.segments[-1][1]) for one in recovered.sessions if one.segments)
-        self._log = SessionLog(backlogs, (one.first for one in recovered.blocks), ROW_BYTES)
+        segments = ((one.session, last, len(data)) for one in recovered.sessions for _, last, data in one.segments)
+        self._log = SessionLog(segments, (one.first for one in recovered.blocks), ROW_BYTES)
         return recovered
 
     def write(self, writes: Sequence[Write]) -> None:

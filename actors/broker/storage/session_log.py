@@ -14,12 +14,14 @@ These writes reach the tables at once:
 
     those that TAGS lacks                  no record touches their tables
     a large Append or new block            it would be written twice; an Append is logged if a record might override it
-    a deletion of a backlog, also logged   it frees space, which a full disk may need before the next checkpoint
+    a deletion in a long backlog           it frees space, which a full disk may need; it is also logged
     a change of a block in the table       it frees space too; it is also logged if a record still has the block
     a batch as large as a whole log        it empties the log in the same transaction, which keeps the log bounded
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -83,6 +85,13 @@ RECENT_COMMITS = 16
 subscribers, would put the whole checkpoint into the next one."""
 LARGE_BYTES = 32 << 10
 """A segment or a new block of this size bypasses the log."""
+LONG_BACKLOG_BYTES = 4096
+"""A session's segments are deleted at once if they take this much of their table.
+
+Fewer would hardly free a page, but each commit would rewrite several pages while a fleet acknowledges a broadcast.
+"""
+SEGMENT_BYTES = 64
+"""What a segment takes in its table and index, besides its content."""
 
 _QUEUE_KINDS: Final = frozenset({Append, Discard, DiscardAside, EndSession})
 _encode = msgspec.msgpack.Encoder().encode
@@ -103,6 +112,14 @@ class Commit(NamedTuple):
     """The records up to this number are deleted."""
     ends_log: bool = False
     """Whether the whole log is deleted, so that releases without one can open the store again."""
+
+
+@dataclass(slots=True)
+class _Backlog:
+    """A session's rows in the table `segments`."""
+
+    last: int = 0  # their highest position
+    size: int = 0  # the bytes of all rows since the session last had none
 
 
 class _Route(NamedTuple):
@@ -134,16 +151,18 @@ class SessionLog:
     The methods call `commit`, and change nothing if it raises. The same call then leads to the same transaction.
 
     Args:
-        backlogs: The last position in the table `segments` of each session that has rows there.
+        segments: (session, last position, size) for each row of the table `segments`.
         blocks: The first number of each block in the table `messages`.
         row_bytes: What a row counts as in this store.
     """
 
     def __init__(
-        self, backlogs: Iterable[tuple[int, int]] = (), blocks: Iterable[int] = (), row_bytes: int = ROW_BYTES
+        self, segments: Iterable[tuple[int, int, int]] = (), blocks: Iterable[int] = (), row_bytes: int = ROW_BYTES
     ) -> None:
         self._row_bytes = row_bytes
-        self._backlogs = dict(backlogs)
+        self._backlogs: defaultdict[int, _Backlog] = defaultdict(_Backlog)
+        for segment in segments:
+            self._add_to_backlog(*segment)
         self._table_blocks = set(blocks)  # including those of `_slice`, which precede the next logged write
         self._growth = 0  # what the recent commits have added on average, in bytes
         self._reset()
@@ -237,7 +256,7 @@ class SessionLog:
                 (logged if any(one.overrides(write) for one in (*self._effects, batch)) else direct).append(write)
             elif kind in _QUEUE_KINDS:
                 logged.append(write)
-                if write.session in self._backlogs:
+                if (backlog := self._backlogs.get(write.session)) and backlog.size >= LONG_BACKLOG_BYTES:
                     direct.append(write)
             elif kind is SaveBlock or kind is RemoveBlock:
                 to_log, to_table = routes[write.first] = routes.get(write.first) or self._route(write)
@@ -264,13 +283,20 @@ class SessionLog:
         backlogs = self._backlogs
         for write in one.writes:
             if type(write) is Append:
-                backlogs[write.session] = max(write.last, backlogs.get(write.session, 0))
-            elif type(write) is EndSession or (type(write) is Discard and write.upto >= backlogs.get(write.session, 0)):
+                self._add_to_backlog(write.session, write.last, len(write.entries))
+            elif type(write) is EndSession or (
+                type(write) is Discard and write.session in backlogs and write.upto >= backlogs[write.session].last
+            ):
                 backlogs.pop(write.session, None)
             elif type(write) is SaveBlock:
                 self._table_blocks.add(write.first)
             elif type(write) is RemoveBlock:
                 self._table_blocks.discard(write.first)
+
+    def _add_to_backlog(self, session: int, last: int, size: int) -> None:
+        backlog = self._backlogs[session]
+        backlog.last = max(backlog.last, last)
+        backlog.size += SEGMENT_BYTES + size
 
     def _take_slice(self, budget: int) -> None:
         writes: list[Write] = []

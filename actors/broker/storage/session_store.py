@@ -220,8 +220,8 @@ class SessionStore:
                 with self._file.transaction() as database:
                     _apply(database, TableChanges(writes, self._used), put)
             with self._file.lock:
-                backlogs = self._database.execute("SELECT session, max(last) FROM segments GROUP BY session")
-                self._log = SessionLog(backlogs, (first for (first,) in self._select(MESSAGES, "first", "true")))
+                segments = self._database.execute("SELECT session, last, length(entries) FROM segments")
+                self._log = SessionLog(segments, (first for (first,) in self._select(MESSAGES, "first", "true")))
         except (sqlite3.Error, msgspec.DecodeError) as error:
             self._file.close()
             raise StoreError(f"{path}: {error}") from error

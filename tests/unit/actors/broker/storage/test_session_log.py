@@ -144,6 +144,19 @@ def test_large_values_are_written_once_and_their_deletion_frees_space_at_once():
     assert (store.records, len(store.tables.read().sessions)) == ({}, 500)
 
 
+def test_only_a_long_backlog_is_deleted_before_the_next_checkpoint():
+    log, store = SessionLog([(1, 1, 30), *((2, last, 30) for last in range(1, 101))]), PlainStore()
+    log.write([Discard(1, 1), Discard(2, 50)], store.commit)
+    assert store.commits[0].writes == [Discard(2, 50)]
+
+
+def test_a_checkpoint_writes_the_sessions_in_the_order_of_their_pages():
+    log, store, sessions = SessionLog(), PlainStore(), random.Random(1).sample(range(50), 50)
+    log.write([one for n in sessions for one in (SaveSession(n, b""), Append(n, 1, 1, b""))], store.commit)
+    log.empty(store.commit)
+    assert [one.session for one in store.commits[-1].writes] == [*range(50)] * 2
+
+
 def block_writes(commits):
     return [write for commit in commits for write in commit.writes if type(write) in (SaveBlock, RemoveBlock)]
 
