@@ -207,6 +207,18 @@ def test_a_record_keeps_its_encoding():
         replay([bytes.fromhex("92 c40163 91 9207c40173")])
 
 
+def test_a_record_of_a_fleet_is_compressed_and_one_of_payloads_is_not():
+    fleet = [SaveSession(n, b"device-%04d" % n + bytes(100)) for n in range(1000)]
+    payloads = [SaveBlock(n, b"payload" * 1000) for n in range(20)]
+    log, store = SessionLog(), PlainStore()
+    for writes in (fleet, payloads):
+        log.write(writes, store.commit)
+    assert (len(store.records[1]) < 12 * len(fleet), store.records[2].count(b"payload")) == (True, 20_000)
+    assert replay(store.records.values()).writes == fleet + payloads
+    with pytest.raises(ValueError, match="cannot be decoded"):
+        replay([store.records[1][:-5]])
+
+
 def test_only_writes_whose_tables_no_record_touches_bypass_the_log():
     """A new kind of write for a logged table needs a tag, or it would overtake the log."""
     direct = {"SaveRetained", "RemoveRetained", "SaveWithdrawal", "RemoveWithdrawal", "SaveBirth", "DeadLetter"}
