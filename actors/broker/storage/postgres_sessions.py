@@ -212,7 +212,7 @@ class PostgresSessions:
             _, *ends = accumulate((len(line) + 1 for line in letters), initial=upto)
             rows, upto = list(zip(ends, letters, strict=True)), ends[-1]
             limit = self._letters_limit
-            if (upto - 1) // limit > (self._letters_end - 1) // limit:  # as often as a file is rotated
+            if (upto - 1) // limit > max(self._letters_end - 1, 0) // limit:  # as often as a file is rotated
                 stored = self._postgres.run((_LETTER_HEADS, (AFTER_CLIENT_ID, self._slot)))
                 excess = Excess([(head, size) for _, head, size in stored], limit)
                 statements.append((_DELETE_LETTERS, (self._slot, [stored[at][0] for at in sorted(excess.indexes)])))
