@@ -50,7 +50,8 @@ def kill(store):
 
 def shrink_log(monkeypatch):
     """Make a few small batches enough for a checkpoint of several slices."""
-    sizes = {"LOG_BYTES_MIN": 30_000, "LOG_BYTES_PER_ROW": 0, "SLICE_BYTES": 3000, "PACE": 0, "LARGE_BYTES": 4}
+    sizes = {"LOG_BYTES_MIN": 30_000, "LOG_BYTES_PER_ROW": 0, "SLICE_BYTES": 3000, "PACE": 0}
+    sizes |= {"LARGE_APPEND_BYTES": 4, "LARGE_BLOCK_BYTES": 4}
     sizes |= {"CARRIED_MAX": 4, "LONG_BACKLOG_BYTES": 2 * session_log.SEGMENT_BYTES}
     for name, value in sizes.items():
         monkeypatch.setattr(session_log, name, value)

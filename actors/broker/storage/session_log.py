@@ -84,8 +84,9 @@ PACE = 2
 RECENT_COMMITS = 16
 """That amount is averaged over about this many commits. Otherwise one large commit, such as that of the marks of moving
 subscribers, would put the whole checkpoint into the next one."""
-LARGE_BYTES = 32 << 10
-"""A segment or a new block of this size bypasses the log."""
+LARGE_APPEND_BYTES = 32 << 10
+LARGE_BLOCK_BYTES = 128 << 10
+"""A new block of this size is one large message. A busy commit's blocks are smaller, and most are removed soon."""
 LONG_BACKLOG_BYTES = 4096
 """A session's segments are deleted at once if they take this much of their table.
 
@@ -261,7 +262,7 @@ class SessionLog:
         routes: dict[int, _Route] = {}  # by block, since a group commit can have several writes for one
         for write in writes:
             kind = type(write)
-            if kind is SaveSession or (kind is Append and len(write.entries) < LARGE_BYTES):
+            if kind is SaveSession or (kind is Append and len(write.entries) < LARGE_APPEND_BYTES):
                 logged.append(write)
             elif kind is Append:
                 batch = batch or NetEffect()
@@ -289,7 +290,7 @@ class SessionLog:
         is_in_table = first in self._table_blocks
         if is_in_log or is_in_table:
             return _Route(is_in_log, is_in_table)
-        is_small = type(write) is SaveBlock and len(write.messages) < LARGE_BYTES
+        is_small = type(write) is SaveBlock and len(write.messages) < LARGE_BLOCK_BYTES
         return _Route(to_log=is_small, to_table=not is_small)
 
     def _commit(self, one: Commit, commit: Callable[[Commit], None]) -> None:

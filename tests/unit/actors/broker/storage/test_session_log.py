@@ -9,6 +9,7 @@ import pytest
 
 from actors.broker.storage import session_log
 from actors.broker.storage.session_log import SessionLog, replay
+from cluster.connection_point.durable.message_store import BLOCK_BYTES
 from cluster.connection_point.journal import (
     Append,
     Discard,
@@ -163,7 +164,7 @@ def block_writes(commits):
 
 def test_a_block_that_is_removed_before_a_checkpoint_writes_it_costs_the_tables_nothing(monkeypatch):
     shrink_log(monkeypatch)
-    monkeypatch.setattr(session_log, "LARGE_BYTES", 10_000)
+    monkeypatch.setattr(session_log, "LARGE_BLOCK_BYTES", 10_000)
     log, store = SessionLog(), PlainStore()
     states = [SaveSession(n, bytes(100)) for n in range(20)]  # they fill the first slice of each checkpoint
     log.write([kept := SaveBlock(1, b"kept"), SaveBlock(2, b"brief")], store.commit)
@@ -174,9 +175,16 @@ def test_a_block_that_is_removed_before_a_checkpoint_writes_it_costs_the_tables_
     assert store.after_a_crash().blocks == [kept, SaveBlock(99, b"brief")]
 
 
+def test_a_full_block_of_small_messages_is_logged():
+    log, store = SessionLog(), PlainStore()
+    for write in (SaveBlock(1, bytes(BLOCK_BYTES)), RemoveBlock(1)):
+        log.write([write], store.commit)
+    assert block_writes(store.commits) == []
+
+
 def test_a_large_block_is_written_once_and_a_block_in_the_table_shrinks_and_goes_at_once():
     log, store = SessionLog(blocks=[7]), PlainStore()
-    writes = [SaveBlock(1, bytes(100_000)), SaveBlock(1, b"rest"), RemoveBlock(1), SaveBlock(7, b"x"), RemoveBlock(7)]
+    writes = [SaveBlock(1, bytes(200_000)), SaveBlock(1, b"rest"), RemoveBlock(1), SaveBlock(7, b"x"), RemoveBlock(7)]
     for write in writes:
         log.write([write], store.commit)
     assert [(one.writes, one.record) for one in store.commits] == [([write], None) for write in writes]

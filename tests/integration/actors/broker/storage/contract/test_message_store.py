@@ -55,21 +55,23 @@ def stored_bytes(config):
         return b"".join(value for (value,) in server.run((select, ())))
 
 
-@pytest.mark.parametrize("padding", [100, 2000], ids=["blocks in the log", "blocks in the table"])
-def test_one_old_slow_queue_keeps_no_unrelated_message(config, padding):
+@pytest.mark.parametrize("has_checkpoint", [False, True], ids=["blocks in the log", "blocks in the table"])
+def test_one_old_slow_queue_keeps_no_unrelated_message(config, has_checkpoint):
     with opened(config) as store:
         home = Queues(store, ["slow", "fast"])
         for number in range(200):  # every block gets a message of the slow queue
             if number % 20 == 0:
                 home.commit()
                 home.publish(number, b"kept-%03d" % number, ["slow", "fast"])
-            home.publish(1000 + number, b"unrelated" + bytes(padding), ["fast"])
+            home.publish(1000 + number, b"unrelated" + bytes(100), ["fast"])
         home.commit()
+        if has_checkpoint:
+            store.read()  # empties the log
         home.drain("fast")
         home.commit()
         home.messages.tick()
         home.commit()
-        if padding == 2000:  # the table must not wait for a checkpoint, which a few small records never cause
+        if has_checkpoint:  # the table must not wait for the next one, which a few small records never cause
             blocks = store._select if config.store.url else store._store._select
             assert sum(size for (size,) in blocks(MESSAGES, "length(block)", "true")) < 1000
     kept = [b"kept-%03d" % number for number in range(0, 200, 20)]
@@ -79,7 +81,7 @@ def test_one_old_slow_queue_keeps_no_unrelated_message(config, padding):
 
 def broadcast(config, names):
     """Queue a large and a small message for all sessions, and kill the store. The small one is only in the log."""
-    payloads = [random.Random(2).randbytes(100_000), b"a small reading"]
+    payloads = [random.Random(2).randbytes(200_000), b"a small reading"]
     with opened(config) as store:
         home = Queues(store, names)
         for sequence, payload in enumerate(payloads):
