@@ -113,7 +113,7 @@ class Initial:
         return not self.live_has_gaps and self.live_from.get((publisher, instance), sequence + 1) <= sequence
 
     def _arrives_live(self, result: RetainedPublication) -> bool:
-        if not self._is_live_at(id_of(result)):
+        if not self.live_from or not self._is_live_at(id_of(result)):
             return False
         origin = result.publisher, result.instance
         retransmitted = self.retransmitted.get(origin)
