@@ -29,18 +29,18 @@ class _SharedBytes(bytearray):
         return shared, (bytes(self),)  # a connection that moves shares it again in the other process
 
 
-_in_use: WeakValueDictionary[int, _SharedBytes] = WeakValueDictionary()
+_in_use: WeakValueDictionary[int, bytes] = WeakValueDictionary()
 """By the hash of the content. A cache of limited size would lose what slow clients hold, and each would get a copy."""
 
 
 def shared(data: bytes) -> bytes:
     """Return the same object for equal large data, for as long as anything in this process refers to that object."""
-    if len(data) < LARGE_BYTES or isinstance(data, _SharedBytes):
+    if len(data) < LARGE_BYTES or type(data) is not bytes:  # anything else is already shared
         return data
     found = _in_use.get(hash(data))
     if found is None or found != data:
-        found = _in_use[hash(data)] = _SharedBytes(data)
-    return cast("bytes", found)
+        found = _in_use[hash(data)] = cast("bytes", _SharedBytes(data))
+    return found
 
 
 def once_if_large[T](examine: Callable[[bytes], T]) -> Callable[[bytes], T]:
