@@ -91,6 +91,10 @@ class EntryRanges:
     def newest_first(self) -> Iterator[OwedNotification]:
         return chain.from_iterable(map(_Range.newest_first, reversed(self._ranges)))
 
+    def ranges(self) -> Iterator[tuple[range, Entries]]:
+        """Return the positions and the notifications of each range."""
+        return ((one.positions, one.part(0, len(one.messages))) for one in self._ranges)
+
     @property
     def first_position(self) -> int | None:
         return self._ranges[0].first if self._ranges else None

@@ -18,6 +18,12 @@ from cluster.connection_point.journal import Append, Discard, Write
 from cluster.helpers.empty import NO_LIST, NO_SET
 from cluster.wire.sequences import Ranges
 
+MERGED_FROM = 128
+MERGE_FRACTION = 8
+"""A queue's segments are merged when it has gained MERGED_FROM of them, and one for this many of its notifications."""
+MERGE_PHASES = 1024
+"""A session waits for up to twice as many, depending on its number, so that a fleet does not merge in one batch."""
+
 
 class _UnsavedSegment(msgspec.Struct, gc=False):
     """Consecutive positions that have not been passed to the journal yet. Some may already be settled."""
@@ -29,8 +35,8 @@ class _UnsavedSegment(msgspec.Struct, gc=False):
 
 class UnsettledQueue:
     __slots__ = (
-        "_config", "_number", "_settled_upto", "_unsaved", "bytes", "discarded", "entries", "has_new_gaps", "next",
-        "settled", "stored", "unstored", "usage",
+        "_config", "_number", "_settled_upto", "_unmerged", "_unsaved", "bytes", "discarded", "entries", "has_new_gaps",
+        "next", "settled", "stored", "unstored", "usage",
     )  # fmt: skip
 
     def __init__(self, number: int, usage: SessionUsage, config: Durable) -> None:
@@ -52,6 +58,7 @@ class UnsettledQueue:
         self.has_new_gaps = False
         """Whether a notification has been removed out of order since the last `gather`."""
         self._unsaved: list[_UnsavedSegment] = NO_LIST
+        self._unmerged = 0  # about how many segments the queue has gained since the last merge
 
     def __len__(self) -> int:
         return self.entries.count
@@ -172,6 +179,27 @@ class UnsettledQueue:
             self.start_after(upto)
             writes.append(tuple.__new__(Discard, (self._number, upto)))
         return writes
+
+    def merge_if_due(self) -> list[Write]:
+        """Count a `gather`, and return the writes that replace many short segments with a few long ones, if any.
+
+        Each batch adds a row, which takes several times the space that its notification counts for. The session's state
+        must follow these writes, because it takes back their offset.
+        """
+        self._unmerged = min(self._unmerged + 1, self.entries.count)
+        if self._unmerged < MERGED_FROM or self._unmerged < self._merged_at:
+            return []
+        self._unmerged = 0
+        segments = (Append(self._number, at[0], at[-1], encode_segment([one])) for at, one in self.entries.ranges())
+        return [Discard(self._number, self.next - 1), *segments]
+
+    def count_restored(self, segments: int) -> None:
+        self._unmerged = segments % self._merged_at  # overdue queues must not all merge with their next message
+
+    @property
+    def _merged_at(self) -> int:
+        least = max(MERGED_FROM, self.entries.count // MERGE_FRACTION)
+        return least + least * (self._number % MERGE_PHASES) // MERGE_PHASES
 
     def start_after(self, upto: int) -> None:
         """Set the offset."""

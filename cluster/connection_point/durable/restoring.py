@@ -71,6 +71,7 @@ def _restore_queues(
         session.enable_pausing().has_set_aside = state.has_set_aside
         session.paused.restore(state.aside, _unsettled(session, aside, messages), aside[-1][1] if aside else 0)
     queue.add_all(_unsettled(session, queued, messages), stored=True)
+    queue.count_restored(len(queued))
     if session.unread is not None:
         session.unread.remove_duplicates()
 

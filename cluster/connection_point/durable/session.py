@@ -463,6 +463,10 @@ class DurableSession(SessionQueue):
         # An offset cannot record these: gaps in the acknowledgements, and exchanges that do not follow from positions.
         is_irregular = queue.has_new_gaps or (self.mqtt is not None and (self.mqtt.sent or self.mqtt.closed))
         writes = queue.gather(reservations.first_unused if reservations.serving else None)
+        # A reader would delete the segments soon anyway.
+        if writes and self.settlement.reader is Reader.AWAY and (merged := queue.merge_if_due()):
+            writes += merged
+            self._is_outdated = True
         if self.unread is not None:
             writes += self.paused.gather()
         if self._is_outdated or is_irregular:

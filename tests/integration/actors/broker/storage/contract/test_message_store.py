@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
+from actors.broker.storage import session_log
 from actors.broker.storage.postgres import Postgres, put_document
 from actors.broker.storage.postgres_coordinator import STATE_DOCUMENT
 from actors.broker.storage.session_import import import_sessions
@@ -103,6 +104,26 @@ def test_a_broadcast_is_stored_once_and_deleted_with_its_last_reference(config):
             home.commit()
             kill(store)
         assert stored_payloads(saved(config, incarnation=1)) == left
+
+
+@pytest.mark.parametrize("log_bytes", [4096, session_log.REPLAY_BYTES_MAX], ids=["with checkpoints", "in the log"])
+def test_an_offline_queue_that_grows_by_single_messages_keeps_few_rows(config, monkeypatch, log_bytes):
+    monkeypatch.setattr(session_log, "REPLAY_BYTES_MAX", log_bytes)
+    monkeypatch.setattr(session_log, "SLICE_BYTES", log_bytes // 16)
+    payloads = [b"reading-%03d" % number for number in range(600)]
+    for part in range(3):
+        with opened(config) as store:
+            home = Queues(store, [] if part else ["away"])
+            for sequence in range(200 * part, 200 * part + 200):
+                home.publish(sequence, payloads[sequence], ["away"])
+                if sequence == 100:  # these stay settled when the rows around them are merged
+                    home.sessions["away"].queue.remove(1, 5)
+                    home.sessions["away"].queue.remove(50, 50)
+                home.commit()
+            kill(store)
+    recovered = saved(config, incarnation=1)
+    assert queues(recovered) == {"away": payloads[5:49] + payloads[50:]}
+    assert len(recovered.sessions[0].segments) < 150
 
 
 def test_an_import_and_an_export_carry_each_message_once(proxied, tmp_path):
