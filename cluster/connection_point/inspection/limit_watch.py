@@ -158,7 +158,7 @@ class LimitWatch:
     def _spare_space(self) -> Iterator[LimitUse]:
         """Yield the limit only if it has cost messages. That is no fault, because only slow subscribers lose them."""
         spare = self._parts.sessions.spare_space
-        use = LimitUse("flow.spare_bytes", "", 100 * spare.holdings.total // (spare.limit or 1))
+        use = LimitUse("flow.spare_bytes", "", 100 * spare.used // (spare.limit or 1))
         if (use := self._spare_payers.named_in(use, self._parts.clock.now_ms)).payers:
             yield use
 
