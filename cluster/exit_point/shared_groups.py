@@ -11,6 +11,10 @@ of a split message rank the members alike, so that one member gets the message.
 A group with a key (`per`) ranks its members by the publication's key instead, so a key stays with one member for as
 long as the members do. The matchers choose among the parts of a condition or worker group (`matcher/divided.py`).
 
+One client id can have several members. A moving session exists at two connection points, and both need the publication.
+A session that has ended stays at the matchers until its end is on disk, and hands back what it still gets. If the
+client has a new session by then, only one of the two may get a publication, or the group would get it twice.
+
 A *hit* is one match of a publication and a subscription. The *draw* is the hash of the publication or its key. Among
 equally preferred members, the one with the highest hash of the draw and its own name wins.
 `keep_one_member` handles small batches, and `chosen_hits` makes the same choice with numpy.
@@ -86,15 +90,27 @@ def _choose(
         _, _, first_member = matching[0]
         key = keys.get(first_member.per)
         group_draw = draw if key is None else draw_of_key(key)
-        *_, chosen = max(
-            (result is None or accepts_result(member, result), rank(member, group_draw), member.name)
-            for _, _, member in matching
-        )
-        # A migrating durable session exists at two connection points under one name, and both need the publication.
+        chosen = max((member for _, _, member in matching), key=partial(_preference, draw=group_draw, result=result))
         for client, number, member in matching:
-            if member.name == chosen:
+            if _is_same_session(member, chosen):
                 kept[client].append(number)
     clients.update((client, pack(UINT32, numbers)) for client, numbers in kept.items())
+
+
+def _preference(
+    member: GroupMember, draw: int, result: dict[str, Any] | None
+) -> tuple[bool, tuple[bool, bool, int], tuple[int, int]]:
+    return result is None or accepts_result(member, result), rank(member, draw), _recency(member)
+
+
+def _recency(member: GroupMember) -> tuple[int, int]:
+    """Return the order among the sessions of one client id, in which the newest is the greatest."""
+    return member.login_us, member.session
+
+
+def _is_same_session(one: GroupMember, other: GroupMember) -> bool:
+    """Return whether two members may be one session. A copy that does not know its session yet may be any."""
+    return one.name == other.name and (one.session == other.session or 0 in (one.session, other.session))
 
 
 def chosen_hits(
@@ -152,8 +168,23 @@ def _winners(
     _, contest = np.unique(place * len(groups) + group, return_inverse=True)
     # `mixed` is a bijection, so members competing for one publication tie only if their names are equal.
     score = weight(draw, name)
-    wins: Column = score == _greatest(np.where(tier == _greatest(tier, contest), score, 0), contest)
+    is_preferred = tier == _greatest(tier, contest)
+    wins: Column = score == _greatest(np.where(is_preferred, score, 0), contest)
+    if len({(one.name, one.session) for one in listed}) > len({one.name for one in listed}):
+        wins &= _in_newest_session(listed, row, contest, wins & is_preferred)
     return wins
+
+
+def _in_newest_session(listed: list[GroupMember], row: Column, contest: Column, is_best: Column) -> Column:
+    """Return a mask of the hits that may belong to the newest session among their contest's best hits."""
+    by_recency = sorted(range(len(listed)), key=lambda index: _recency(listed[index]))
+    recency = np.argsort(by_recency)[row]
+    newest = np.array(by_recency)[_greatest(np.where(is_best, recency, 0), contest)]  # an index in `listed`
+    codes = {0: 0}  # an SDK client chooses its instance, which need not fit a column
+    session = np.array([codes.setdefault(one.session, len(codes)) for one in listed])
+    own, chosen = session[row], session[newest]
+    is_same: Column = (own == chosen) | (own == 0) | (chosen == 0)
+    return is_same
 
 
 def _draws(runs: list[Run], run_of: Column, sequence_of: Column, place: Column) -> Column:

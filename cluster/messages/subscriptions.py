@@ -30,6 +30,10 @@ class GroupMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The key that chooses the member, as it is written after `per`; "" if any member may get any publication."""
     buckets: int | None = None
     """For a part of a condition, or a partition of a worker group: the buckets of the keys that it receives."""
+    session: int = 0
+    """Tells the sessions of one client id apart, and stays the same in a move; 0 for a durable copy before its cut."""
+    login_us: int = 0
+    """The time of the session's latest login, or 0 if that is not known."""
 
 
 class SubscriptionChange(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):

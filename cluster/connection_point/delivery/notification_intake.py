@@ -144,10 +144,11 @@ class NotificationIntake:
         sole_digest = digest_of(names[0][0]) if len(set(map(_publisher, names))) == 1 else None
         former_members = self._leavers.former
         for number, chunk, runs, chosen in shares(message, names):
-            if number in former_members and (former := former_members[number]).is_matched_in(chunk):
-                self._hand_back(former, chunk, [index in duplicates for index in chosen], splits, summaries)
-                unstored += runs if former.is_durable else []
             session = sessions.get(number)
+            if number in former_members and (former := former_members[number]).is_matched_in(chunk):
+                left = former.without_repeats(chunk, session)
+                self._hand_back(former, left, [index in duplicates for index in chosen], splits, summaries)
+                unstored += runs if former.is_durable else []
             if session is None:
                 # A crash would restore the ended session, without these. They wait for no later batch than its end,
                 # because a departing connection point may exit after that one.

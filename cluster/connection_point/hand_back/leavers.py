@@ -17,6 +17,7 @@ from functools import partial
 from zlib import crc32
 
 import msgspec
+import numpy as np
 
 from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.session import DurableSession
@@ -66,6 +67,28 @@ class FormerMember:
 
     def is_matched_in(self, chunk: Chunk) -> bool:
         return not self.leavers.keys().isdisjoint(memoryview(chunk.numbers).cast("I"))
+
+    def without_repeats(self, chunk: Chunk, session: Session | None) -> Chunk:
+        """Remove the former subscriptions' matches that their group gets anyway. Every notification remains.
+
+        A client that subscribes again has two subscriptions at the matchers until the old one is removed, and the exit
+        point keeps both. `session` is the member's session, unless it has ended.
+        """
+        if len(chunk.numbers) == len(chunk.matches):  # each notification has one match
+            return chunk
+        matches = [(row, number) for row, (number, *_) in matches_of(chunk)]
+        served: set[tuple[int, int]] = set()  # (notification, group)
+        for row, number in matches:
+            held = None if session is None or number in self.leavers else session.subscriptions.held.get(number)
+            if held is not None and held.member is not None:
+                served.add((row, held.member.group))
+        keep = []
+        for row, number in matches:
+            leaver = self.leavers.get(number)
+            keep.append(leaver is None or (row, leaver.group) not in served)
+            if leaver is not None:
+                served.add((row, leaver.group))
+        return chunk.with_hits(np.array(keep))
 
     def as_session(self) -> Session:
         """Return a session with only these subscriptions, for the steps that decide what a member receives."""

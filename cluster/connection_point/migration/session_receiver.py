@@ -255,6 +255,7 @@ class SessionReceiver:
         del self._copies[durable.client_id]
         self._resident_sessions.take_over(durable)
         self._durable_sessions.deadlines.watch(durable)
+        self._changes.update_groups(copy.session)  # it is no longer a copy
         self._table.touched[durable.number] = copy.session
         if not self._membership.recovering:
             for initial in durable.reservations.serving.values():

@@ -250,7 +250,7 @@ class PendingChanges:
         return answered
 
     def update_groups(self, session: Session) -> None:
-        """Update the matchers' shared-subscription groups after a durable session connects or disconnects."""
+        """Update the matchers' shared-subscription groups after a durable session connects, disconnects or arrives."""
         subscriptions = session.subscriptions
         for number in subscriptions.held if subscriptions.shared_any else ():
             self.update_member(session, number)

@@ -11,6 +11,7 @@ from collections.abc import Collection
 
 import numpy as np
 
+from cluster.connection_point.clients.login_order import last_login_of
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.queue.marks import matches_of
@@ -62,8 +63,23 @@ def group_member(session: Session, number: int) -> GroupMember | None:
     session.subscriptions.shared_any = True
     result_filter = held.filter if NAME_ATTRIBUTE in held.filter else ""
     grant = session.permission.result_grant() if result_filter else None
-    is_connected = session.connection is not None
-    return GroupMember(group.id, digest(session.client_id), is_connected, result_filter, grant, group.per)
+    return GroupMember(
+        group=group.id,
+        name=digest(session.client_id),
+        is_connected=session.connection is not None,
+        result_filter=result_filter,
+        result_grant=grant,
+        per=group.per,
+        session=_identity_of(session),
+        login_us=last_login_of(session),
+    )
+
+
+def _identity_of(session: Session) -> int:
+    """Return the value of `GroupMember.session`. A durable copy learns its session's name only from the cut."""
+    if session.durable is None:
+        return session.instance
+    return 0 if session.residence.is_arriving else session.durable.name
 
 
 def shared_numbers(session: Session) -> Collection[int]:

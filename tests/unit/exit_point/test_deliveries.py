@@ -27,11 +27,12 @@ def each_message_has_its_own_publications(monkeypatch):
 
 
 def random_member(rng, names):
-    """Return a random shared-group member. Equal names model a durable session that is moving."""
+    """Return a random shared-group member. Equal names model a session that is moving, or that has a successor."""
     result_filter = rng.choice(["", 'condition == "c"', 'condition == "c" and level == 2'])
     grant = rng.choice([None, GRANT]) if result_filter else None
     group, per = rng.choice([(7, ""), (2**64 - 1, ""), (8, "level, text"), (9, "absent"), (10, "publisher()")])
-    return GroupMember(group, rng.choice(names), rng.random() < 0.7, result_filter, grant, per)
+    login = {"session": rng.choice([0, 5, 5, 6, -1, 2**64 - 1]), "login_us": rng.randrange(3)}
+    return GroupMember(group, rng.choice(names), rng.random() < 0.7, result_filter, grant, per, **login)
 
 
 def random_batch(rng, *, shared, most=6):

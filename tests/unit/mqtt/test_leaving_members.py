@@ -276,6 +276,50 @@ def test_a_crash_during_the_hand_back_of_a_persistent_member_loses_nothing(victi
     assert {*survivor.numbers, *returned.numbers} == set(EVERYTHING)
 
 
+def stall_disk(site, monkeypatch, peer):
+    unsynced = site.assembly.unsynced
+    monkeypatch.setattr(site.assembly, "unsynced", lambda: [one for one in unsynced() if one != peer])
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("past", ["connected", "offline", "restored", "moved"])
+def test_a_member_that_starts_clean_gets_nothing_twice_while_its_old_session_waits_for_the_disk(
+    past, seed, monkeypatch
+):
+    site, home = Site(seed), HOME
+    old = Member(site, "worker", 1, expiry_s=3600)
+    if past != "connected":
+        old.drop()
+    if past == "restored":
+        site.crash(HOME)
+    elif past == "moved":
+        site.scale(connection_points=1)
+        site.wait(10)
+        site.scale(connection_points=2)
+        home = Peer(CONNECTION_POINT, 0)
+    site.wait(3)
+    stall_disk(site, monkeypatch, home)
+    new = Member(site, "worker", 1 - home.slot)
+    publish(site, qos=2)
+    assert new.numbers == EVERYTHING
+    monkeypatch.undo()
+    site.wait(6)
+    assert new.numbers == EVERYTHING
+    assert deleted(site) == 0
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_member_that_subscribes_again_gets_nothing_twice_while_its_unsubscribe_waits_for_the_disk(seed, monkeypatch):
+    site = Site(seed)
+    member = Member(site, "worker", 1, expiry_s=3600)
+    stall_disk(site, monkeypatch, HOME)
+    member.say(UnsubscribePacket(2, (GROUP,)), SubscribePacket(3, (TopicRequest(GROUP, 2),)))
+    publish(site, qos=2)
+    monkeypatch.undo()
+    site.wait(6)
+    assert sorted(member.numbers) == EVERYTHING
+
+
 def test_a_stop_passes_the_messages_of_a_clean_member_to_a_persistent_one():
     site = Site()
     Member(site, "away", 0, expiry_s=3600).drop()
