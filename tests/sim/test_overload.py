@@ -303,6 +303,11 @@ def test_only_the_publishers_that_a_subscriber_receives_miss_their_turns(clean):
     broker = Broker()
     half_of_the_fleet(broker, clean=clean, window=100)
     assert turns_missed(broker, 1) == {f"d{number}" for number in range(DEVICES // 2)}
+    counts = set()
+    for _ in range(20):
+        broker.flood(0.05)
+        counts.add(broker.parts.prompt_subscribers.hindered_publishers())
+    assert max(counts) == DEVICES // 2
 
 
 def test_a_publisher_that_the_subscriber_no_longer_receives_misses_no_further_turn():

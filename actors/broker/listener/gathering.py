@@ -82,6 +82,8 @@ BACKLOG_US, BACKLOG_BYTES_MAX = 10_000, 1 << 20
 """The time in a turn after which publications go to the backlog. Cheap ones leave it in batches of up to this size."""
 BACKLOG_PAUSE_US = 60_000
 """How long the backlog waits for deliveries at most, because other processes can keep those coming."""
+SHARED_PERIOD_US = 2 * BACKLOG_PAUSE_US
+"""The period that is divided between a subscriber that is behind and the publishers that it does not receive."""
 LIGHT_PACKETS, LIGHT_US_MAX = 4, 1_000_000
 """A small read with this many packets skips the backlog if its client was silent for as long as the others wait."""
 REPLY_US = 250_000
@@ -109,6 +111,8 @@ class Gathering:
         """Returns whether this process is behind with what it has accepted, or is moving clients. The backlog waits."""
         self.unhindered: Callable[[Collection[int]], Collection[int]] = lambda connections: connections
         """Returns the connections without those whose subscriber is behind. Only the latter wait for it."""
+        self.hindered_publishers: Callable[[], int] = lambda: 0
+        """Returns how many publishers wait for such a subscriber, in the backlog or for their acknowledgements."""
         self.had_turn: Callable[[Iterable[int]], None] = lambda _: None
         """Receives the connections that have had their turn in the backlog."""
         self._taken_us = 0  # when the backlog was last served without skipping anybody
@@ -345,7 +349,16 @@ class Gathering:
 
     def _next_in_backlog(self) -> Collection[int]:
         """Return the connections that need not wait for deliveries, in the order of their turns."""
-        return () if self.has_undelivered() else self.unhindered(self.backlog.reads)
+        if self.has_undelivered():
+            return ()
+        others = self.unhindered(self.backlog.reads)
+        # A subscriber gets one window per batch of the others, and their batches also keep the GIL from the thread that
+        # commits. So it gets the time of the publishers that wait for it, up to half of each period.
+        if others and (hindered := self.hindered_publishers()):
+            own_us = min(SHARED_PERIOD_US * hindered // (hindered + len(others)), SHARED_PERIOD_US // 2)
+            if time_ns() // 1000 % SHARED_PERIOD_US < own_us:
+                return ()
+        return others
 
     def _fit_scale(self) -> float:
         """Return the factor for the next batch's limits. Without idle time, the rate shows a read's whole cost."""

@@ -322,6 +322,7 @@ async def start_role(
             prompt, gathering = point.parts.prompt_subscribers, shell.clients.gathering
             gathering.awaited = prompt.awaited
             gathering.unhindered, gathering.had_turn = prompt.unhindered, prompt.received.had_turn
+            gathering.hindered_publishers = prompt.hindered_publishers
             shell.hurry(prompt.hurried)
             gathering.backlog.missing_bytes = point.parts.connections.missing_bytes
             point.parts.connections.held_back = gathering.backlog.paused

@@ -19,9 +19,10 @@ process, a slow subscriber can therefore seem prompt. Its publishers then wait, 
 measurement becomes exact. Each such mistake doubles the debt, so that the next one comes later.
 
 Only the publishers that a subscriber receives wait for it. Their acknowledgements are withheld, and in a busy process
-they also miss their turns in the backlog (`received_publishers.py`). A *narrow* subscriber, whose window is below
-AMPLE_WINDOW, is limited by its round trip and not by the CPU. Nobody misses a turn for it. The shell shortens the trip
-instead, by reading its acknowledgements between the steps of a batch.
+they also miss their turns in the backlog (`received_publishers.py`). The time of those turns goes to the subscriber,
+not to the other publishers. A *narrow* subscriber, whose window is below AMPLE_WINDOW, is limited by its round trip and
+not by the CPU. Nobody misses a turn for it. The shell shortens the trip instead, by reading its acknowledgements
+between the steps of a batch.
 """
 
 from collections.abc import Collection
@@ -91,10 +92,16 @@ class PromptSubscribers:
 
     def unhindered(self, connections: Collection[int]) -> Collection[int]:
         """Return those of the backlog's connections that may have their turn, in their order."""
-        if not self.holding or not self._clock.is_busy:
-            return connections
-        behind = (at for at, one in self.holding.items() if one.lag and one.lag.holds and not is_narrow(one))
-        return self.received.without(connections, behind)
+        return self.received.without(connections, self._behind()) if self.holding else connections
+
+    def hindered_publishers(self) -> int:
+        """Return the number of local publishers that miss their turns for the subscriber that has the most."""
+        return self.received.most(self._behind()) if self.holding else 0
+
+    def _behind(self) -> list[int]:
+        """Return the sessions that make publishers wait because the process has too little time for them."""
+        holding = self.holding.items() if self._clock.is_busy else ()
+        return [at for at, one in holding if one.lag and one.lag.holds and not is_narrow(one)]
 
     def hold(self, session: Session, chunk: Chunk | None, tokens: list[Token], runs: list[int]) -> None:
         """Make the publishers of the newest notifications wait, if a prompt subscriber's queue is too long.

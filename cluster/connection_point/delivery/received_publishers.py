@@ -53,6 +53,10 @@ class ReceivedPublishers:
             others -= record.connections
         return list(filter(others.__contains__, connections)) if others else ()
 
+    def most(self, subscribers: Iterable[int]) -> int:
+        """Return the largest number of publishers that one of these subscribers has received."""
+        return max((len(self.records[at].connections) for at in subscribers if at in self.records), default=0)
+
     def had_turn(self, connections: Iterable[int]) -> None:
         if self.records:
             served = set(connections)

@@ -9,6 +9,7 @@ from actors.broker.listener.gathering import (
     BACKLOG_PAUSE_US,
     BACKLOG_US,
     MANY_READS,
+    SHARED_PERIOD_US,
     SMALL_BYTES,
     TURN_BYTES,
     TURN_READS,
@@ -288,6 +289,17 @@ async def test_only_the_publishers_of_a_lagging_subscriber_wait_and_not_for_ever
     await asyncio.sleep(0.01)
     assert sum(len(process.bytes_of(number)) for number in range(50)) == 2 * TURN_BYTES
     assert served == [read.connection for read in process.reads]
+
+
+@pytest.mark.parametrize(("hindered", "percent"), [(1, 1), (25, 20), (100, 50), (1000, 50)])
+@simulated
+async def test_other_publishers_leave_a_lagging_subscriber_the_time_of_its_own(monkeypatch, hindered, percent):
+    gathering, pauses = Overloaded(monkeypatch).gathering, 0
+    gathering.hindered_publishers = lambda: hindered
+    for at_us in range(0, SHARED_PERIOD_US, SHARED_PERIOD_US // 100):
+        monkeypatch.setattr("actors.broker.listener.gathering.time_ns", lambda at_us=at_us: 1000 * at_us)
+        pauses += not gathering._next_in_backlog()
+    assert pauses == percent
 
 
 @simulated
