@@ -94,7 +94,7 @@ class SlowingWatch:
                 name = _subscriber_text(limit, client_id, gauges) if limit in OF_SUBSCRIBERS else waits.name_of(peer)
                 reports[limit].append((gauges[key], name))
                 waiting[limit].add(peer)
-        if (unexplained := reports.pop("elsewhere", None)) and not reports:
+        if (unexplained := reports.pop("elsewhere", None)) and reports.keys() <= {"pool"}:
             longest = waits.longest
             limit = "disk" if longest and longest.place in ("sessions", "output") else "process"
             name = waits.name_of(longest.peer) if longest else "a process of the cluster"
@@ -131,7 +131,7 @@ class SlowingWatch:
     def findings(self, *, are_faults: bool) -> list[Fault]:
         """Return the fault, or else the warnings. While long waits are a fault, the limits remain warnings."""
         is_fault = self._now_ms < self._fault_until_ms and not self._waits.faults
-        own = (limit for limit in self._limits if is_fault and limit not in OF_SUBSCRIBERS)
+        own = (limit for limit in self._limits if is_fault and limit not in (*OF_SUBSCRIBERS, "pool"))
         faulty = max(own, key=self._limits.__getitem__, default=None)
         return [
             slowing_finding(

@@ -60,7 +60,7 @@ SLOWED_GAUGE = "slowed_ms:"
 """Followed by the limit, for how long a connection point has slowed its publishers without a break, from 1,000 ms on.
 
 The limit is `process`, `disk`, `subscriber:CLIENT_ID` for the policy `block`, `window:CLIENT_ID` for a subscriber with
-a small window, or `elsewhere` if acknowledgements are late for another reason.
+a small window, `pool` if large packets wait to be read, or `elsewhere` if acknowledgements are late for another reason.
 """
 WINDOW_GAUGE, ROUND_TRIP_GAUGE = "slowing_window:", "slowing_round_trip_us:"
 """Followed by the client id of a limit `window`, that subscriber's window in messages, and its round trip."""
@@ -284,7 +284,8 @@ def pipeline_flows(report: PipelineReport) -> Iterator[Flow]:
 LOSSES = {
     "dropped_quota": (
         "the queue of a durable session overflowed",
-        "find the client in the console, and make it read faster or raise the limits in the section `durable`",
+        "find the client in the console; end a forgotten session with `kittiwake clients delete`, make a connected "
+        "client read faster, or raise the limits in the section `durable`",
     ),
     "dead_letters": ("a notification became a dead letter", "`kittiwake dead-letters list` shows why"),
     "output_lost": ("rows of the matched output were not written", "free space on the disk of output.path"),
@@ -335,6 +336,10 @@ SLOWING_LIMITS = {
     "process": ("the CPU time of {}", _ADD_CAPACITY),
     "disk": ("the disk or store of {}", _CHECK_STORAGE),
     "network": ("the network to {}", "check the network between the machines; one that stays cut off is evicted"),
+    "pool": (
+        "the memory for large messages at {}",
+        "free space in its temporary folder (TMPDIR or /var/tmp), or raise `flow.publish_pool_bytes`",
+    ),
     "subscriber": (
         "the subscriber {}",
         "make it read faster, raise its receive window or narrow its filter; or replace the policy `block`",

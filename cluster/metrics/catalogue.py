@@ -323,7 +323,7 @@ DELAYS = (
         "slowed_by",
         COORDINATOR,
         "1 while this limit makes the broker slow its publishers, and for 15 s afterwards, else 0.",
-        {limit: f"slowed_by_{limit}" for limit in ("process", "disk", "network", "subscriber")},
+        {limit: f"slowed_by_{limit}" for limit in ("process", "disk", "network", "pool", "subscriber")},
         labels=("limit",),
     ),
     _gauge("slowed_publishers", COORDINATOR, "Publishers that the broker makes wait now.", labels=()),

@@ -45,7 +45,8 @@ groups:
           description: >-
             Their messages wait at the devices and in the sockets, which the notification latency does not show.
             `kittiwake status` names the process, disk, network or subscriber. Add capacity, use a faster disk, repair
-            the network, raise the subscriber's window, or make the one with the policy `block` read faster.
+            the network, raise the subscriber's window, or make the one with the policy `block` read faster. If the
+            limit is the pool, raise `flow.publish_pool_bytes`.
       # The delay outlasts a renewal that replaces a certificate and its key one after the other.
       - alert: KittiwakeFileUnusable
         expr: kittiwake_unusable_files > 0

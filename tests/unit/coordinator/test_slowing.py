@@ -72,6 +72,16 @@ def test_a_subscriber_explains_the_other_connection_points_and_stays_a_warning(c
     assert metrics["slowed_publishers",] == 20
 
 
+def test_a_full_publish_pool_is_named_and_hides_no_other_limit(cluster):
+    faults, (warning,) = cluster.report(30, {SECOND: slowed("pool", 300)})
+    assert not faults
+    assert warning.endswith("the memory for large messages at connection_point 1")
+    assert "flow.publish_pool_bytes" in cluster.log[0]
+    assert cluster.metrics()["slowed_by", "pool"] == 1
+    (fault,), _ = cluster.report(12, {FIRST: slowed("elsewhere"), SECOND: slowed("pool", 300)})
+    assert "the CPU time" in fault
+
+
 def test_a_small_window_is_named_with_its_round_trip_and_blames_neither_the_cpu_nor_a_policy(cluster):
     narrow = slowed("window:a:b") | {"slowing_window:a:b": 20, "slowing_round_trip_us:a:b": 12_340}
     faults, (warning,) = cluster.report(30, {FIRST: slowed("elsewhere"), SECOND: narrow})
