@@ -276,6 +276,10 @@ class MqttConnection:
         self._handle_waiting()
         return not (was_idle and self._is_idle) or link.is_over or bool(link.to_client or link.to_log)
 
+    def heard(self, next_tick: TickTime) -> None:
+        """Restart the timeouts for bytes from the client that `received` will get later."""
+        self._silent_since = next_tick
+
     def take_reading(self, data: bytes, sequence: int, now_us: int, next_tick: TickTime) -> PlainPublish | None:
         """Handle bytes like `received` if they are one plain PUBLISH, and return it for the caller to publish.
 
@@ -546,15 +550,6 @@ class MqttConnection:
             self.link.end(f"silent for 1.5 times its keep-alive of {keep_alive} s")
         elif self._reader.pending and silent_ms > self._settings.partial_packet_ms:
             self.link.end(f"silent for {self._settings.partial_packet_ms} ms in the middle of a packet")
-
-    def answer_unread_ping(self, held_back_ms: int) -> bool:
-        """Send a PINGRESP if the broker has held the client's bytes back for half a keep-alive. Return whether it did.
-
-        A PINGREQ follows the client's publications in the connection. Without a reply, the client would reconnect, and
-        send them all again.
-        """
-        keep_alive = self.login.connect.keep_alive if self.login.connect is not None and self.login.is_in else 0
-        return 0 < 1000 * keep_alive <= 2 * held_back_ms and not self.link.is_over and self.link.write(PingrespPacket())
 
     def watch_window(self, now_ms: int, *, has_backlog: bool) -> bool:
         """Call `Exchanges.watch_window`, unless a move keeps the client's acknowledgements from being handled."""

@@ -11,6 +11,7 @@ readiness          answers `GET /ready` for load balancers
 proxies            reads the PROXY protocol header of trusted load balancers
 client_socket      one SDK connection
 write_buffer       the output that a socket has not taken yet
+spool_file         the temporary file for large packets that are still arriving
 socket_state       what the kernel knows about a socket's unread bytes
 mqtt_socket        one MQTT connection, plain or over WebSocket
 mqtt_listeners     the additional MQTT ports of `mqtt.listeners`

@@ -21,6 +21,7 @@ from actors.broker.listener.gathering import BACKLOG_US, TURN_US
 from actors.broker.listener.mqtt_listeners import bind_listeners
 from actors.broker.listener.mqtt_socket import WebRules
 from actors.broker.listener.open_files import fit_to_open_files, possible_connections
+from actors.broker.listener.spool_file import SpoolFile
 from actors.broker.monitoring.discovery import TargetsFile, targets_document
 from actors.broker.monitoring.exporter import Exporter
 from actors.broker.runtime.file_watch import FileWatch, NeededFiles, slice_files
@@ -325,6 +326,8 @@ async def start_role(
             gathering.hindered_publishers = prompt.hindered_publishers
             shell.hurry(prompt.hurried)
             gathering.backlog.missing_bytes = point.parts.connections.missing_bytes
+            point.uploads.spool = spool = SpoolFile()
+            shell.companions.append(spool)
             point.parts.connections.held_back = gathering.backlog.paused
             moves = point.parts.handovers  # a batch takes several turns, and brings more relief than the backlog
             gathering.has_undelivered = lambda: bool(handover and handover.due) or moves.are_advancing

@@ -8,6 +8,7 @@ single_readings    the loop over a round's reads, which accepts single readings
 forwarded_clients  relays a client to the connection point that stores its durable session
 arrivals           continues the MQTT connections that other connection points have released
 uploads            admits large packets once the publish pool has space for them
+unread_pings       answers the pings of MQTT clients whose bytes are held back
 backlog            lets the publishers of an overloaded process take turns, before their bytes are parsed
 turns              schedules the clients' frames fairly
 """

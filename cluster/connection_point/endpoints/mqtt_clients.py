@@ -24,6 +24,7 @@ from cluster.connection_point.endpoints.forwarded_clients import (
     decode_server_frames,
 )
 from cluster.connection_point.endpoints.turns import Turns
+from cluster.connection_point.endpoints.unread_pings import PINGRESP, UnreadPings
 from cluster.connection_point.endpoints.uploads import Sender, Uploads
 from cluster.connection_point.migration.moved_login import MovedLogin
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions, record_sent, unhindered_session
@@ -172,8 +173,8 @@ class MqttEndpoint(Sender):
     """Connects one client's `MqttConnection` to its socket and to the connection point that has its session."""
 
     __slots__ = (
-        "_has_moved", "_held_back_ms", "_home", "_home_heard_ms", "_is_disconnected", "_is_paused", "_is_reading",
-        "_link", "_number", "_owner", "_protocol", "_read_ms", "_sent_goodbye", "awaits_admission", "connection",
+        "_has_moved", "_home", "_home_heard_ms", "_is_disconnected", "_is_paused", "_is_reading", "_link",
+        "_number", "_owner", "_pings", "_protocol", "_read_ms", "_sent_goodbye", "awaits_admission", "connection",
     )  # fmt: skip
 
     def __init__(self, owner: MqttClients, event: ClientConnected, protocol: MqttConnection) -> None:
@@ -195,8 +196,7 @@ class MqttEndpoint(Sender):
         self._read_ms = -1  # the `time_ms` of the latest `catch_up`
         self._is_paused = False  # the connection point wants no more frames for now
         self.awaits_admission = False
-        self._held_back_ms: int | None = None
-        """Since when the broker holds the client's bytes back without a PINGRESP; None while it reads them."""
+        self._pings: UnreadPings | None = None  # set while the client's bytes are held back, and shortly after
         self._is_reading = True  # whether the shell was last asked to read the socket
         self._is_disconnected = False  # the socket is closed, but received packets may remain
         self._has_moved = False  # the client was told to reconnect elsewhere
@@ -207,6 +207,10 @@ class MqttEndpoint(Sender):
     def received(self, data: bytes) -> None:
         owner, connection = self._owner, self.connection
         owner.system_topics.bytes_received += len(data)
+        if self._number in owner.uploads.spooled:
+            self._protocol.heard(owner.next_tick)
+            owner.uploads.divert(self._number, data)
+            return
         now_us = owner.clock.time_us
         # A persistent subscriber's PUBACKs settle its queue directly, without being translated to frames.
         durable = unhindered_session(connection) if data[:2] == PUBACK_HEAD else None
@@ -220,6 +224,8 @@ class MqttEndpoint(Sender):
         if self._protocol.received(data, now_us, owner.next_tick) or self._home is not None:
             owner.pending[self._number] = self
             owner.uploads.received(self, len(data))
+        if self._pings is not None:
+            self._pings.was_read(link.to_client, owner.clock.now_ms)
         if link.is_over:
             self.flush()  # end the session now, since the next read may be this client's new connection
         elif link.to_broker and {*map(type, link.to_broker)} == {Subscribe}:
@@ -235,7 +241,7 @@ class MqttEndpoint(Sender):
 
     def disconnected(self) -> None:
         self._is_disconnected = True
-        self._owner.uploads.remove(self._number)
+        self._owner.uploads.socket_closed(self._number)
         self._owner.pending[self._number] = self
 
     def set_full(self, full: bool) -> None:
@@ -250,16 +256,37 @@ class MqttEndpoint(Sender):
 
     @property
     def missing_bytes(self) -> int:
-        return self._protocol.missing_bytes
+        return max(self._protocol.missing_bytes - self._owner.uploads.spooled_bytes(self._number), 0)
 
     @property
     def is_ready(self) -> bool:
         return not self._is_paused and self._protocol.is_ready_for_packet
 
+    @property
+    def can_spool(self) -> bool:
+        return self._protocol.login.is_in
+
+    def unspooled(self, data: bytes) -> None:
+        owner = self._owner
+        self._protocol.received(data, owner.clock.time_us, owner.next_tick)
+        if self._pings is not None:
+            self._pings.was_read(self._link.to_client, owner.clock.now_ms)
+        owner.pending[self._number] = self
+        owner.uploads.received(self, len(data))
+
+    def _admit_for_takeover(self) -> None:
+        """Admit an upload with QoS 0, because its connection is about to be closed.
+
+        With QoS 1 or 2 the client sends the packet again, and reading it for a whole fleet that reconnects would bypass
+        the pool.
+        """
+        if self._protocol.is_in_unacknowledged_publish:
+            self._owner.uploads.admit_now(self._number)
+
     def has_unhandled(self, size: int) -> bool:
         if self._home is not None:  # the pool here never counts the packet, and the home's covers only the window
             return self._protocol.overshoots_window(size)
-        return bool(self.connection.backlog)
+        return bool(self.connection.backlog or self._link.to_broker)
 
     def set_awaiting(self, awaits_admission: bool) -> None:
         if awaits_admission != self.awaits_admission:
@@ -305,6 +332,8 @@ class MqttEndpoint(Sender):
     def _relocate(self, slot: int, session: bytes = b"") -> None:
         """End this endpoint, and let the connection continue at a connection point, which may be this one."""
         owner, former, protocol = self._owner, self.connection, self._protocol
+        if self._number in owner.uploads.spooled:  # the suspended protocol takes these bytes along
+            owner.uploads.admit_now(self._number)
         self._write()  # a quiet connection has no frames that matter
         arrival = MovedConnection(slot, MovedLogin.of(former, protocol.login.hello_again()), session)
         owner.clients.pop(self._number, None)
@@ -362,13 +391,12 @@ class MqttEndpoint(Sender):
             self.after_reading(lambda: None)
 
     def after_reading(self, action: Callable[[], None]) -> None:
+        self._admit_for_takeover()
         if self._is_disconnected:
             action()
         else:
             self._owner.catching_up.setdefault(self._number, []).append(action)
             self._owner.out.append(CatchUpClient(self._number))
-            if self.awaits_admission:
-                self._owner.pending[self._number] = self
 
     def set_paused(self, paused: bool) -> None:
         self._is_paused = paused
@@ -440,7 +468,7 @@ class MqttEndpoint(Sender):
         if self._link.is_over and not self._sent_goodbye:
             self._sent_goodbye = True
             frames.append(protocol.login.goodbye())
-        elif self._is_disconnected and not protocol.waits_to_publish:
+        elif self._is_disconnected and not protocol.waits_to_publish and self._number not in owner.uploads.spooled:
             is_drained = True
         if self._home is not None:
             if frames or is_drained:
@@ -453,11 +481,9 @@ class MqttEndpoint(Sender):
                 owner.pending[self._number] = self
         elif is_drained:
             owner.turns.disconnected(self.connection)
-        # A takeover is about to close the socket. With QoS 1 or 2 the client sends the packet again, and reading it for
-        # a whole fleet that reconnects would bypass the pool.
-        if self.awaits_admission and self._number in owner.catching_up and protocol.is_in_unacknowledged_publish:
-            owner.uploads.admit_now(self._number)
-        elif self.awaits_admission:  # the frames from the broker may have brought credit
+        if self._number in owner.catching_up:
+            self._admit_for_takeover()
+        if self.awaits_admission:  # the frames from the broker may have brought credit
             owner.uploads.request(self._number)
         is_reading = not (self._is_paused or self.awaits_admission or protocol.is_behind)
         if is_reading != self._is_reading and not self._is_disconnected:
@@ -504,10 +530,10 @@ class MqttEndpoint(Sender):
         is_read = self._is_reading and not self._is_disconnected
         protocol.tick(now_ms, is_read=is_read, unread_ms=owner.clock.unread_us // 1000)
         is_held_back = not self._is_reading or self._number in owner.connections.held_back
-        if not is_held_back or self.connection.full_ms is not None:
-            self._held_back_ms = None
-        elif self._held_back_ms is None or protocol.answer_unread_ping(now_ms - self._held_back_ms):
-            self._held_back_ms = now_ms
+        if is_held_back and self.connection.full_ms is None:
+            self._answer_unread_ping(now_ms)
+        elif self._pings is not None and self._pings.is_over(now_ms):
+            self._pings = None
         if self.awaits_admission and self._home is not None:
             self._home.report_unread()
         if link.wants_metrics:
@@ -525,4 +551,14 @@ class MqttEndpoint(Sender):
             is_watched |= is_prompt or protocol.watch_window(now_ms, has_backlog=has_backlog)
         if link.is_over or link.to_client or (is_watched and link.to_log):
             owner.pending[self._number] = self
-        return not (is_watched or is_held_back) and self._home is None and protocol.has_no_deadline(now_ms + REST_MS)
+        is_watched |= is_held_back or self._pings is not None
+        return not is_watched and self._home is None and protocol.has_no_deadline(now_ms + REST_MS)
+
+    def _answer_unread_ping(self, now_ms: int) -> None:
+        login = self._protocol.login
+        if not login.is_in or login.is_outdated or login.connect is None or self._is_disconnected or self._link.is_over:
+            return
+        if self._pings is None and login.connect.keep_alive:
+            self._pings = UnreadPings(login.connect.keep_alive, self._link.version, now_ms)
+        if self._pings is not None and self._pings.held_back(now_ms):
+            self._send(PINGRESP)

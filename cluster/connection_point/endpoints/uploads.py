@@ -6,9 +6,15 @@ among the unacknowledged publications. So the pool bounds both, however many cli
     stage      the socket    until
     BLOCKED    is paused     the client has credit, and its earlier packets are handled. A client that its rate limit
                              or a subscriber slows thus reserves nothing
+    SPOOLING   is read       the packet is whole in the spool, or the spool is full. Then it is BLOCKED again
     QUEUED     is paused     the pool has space (`cluster/reservations.py`)
     READING    is read       the packet is whole. While others are queued, a sender that stalls is disconnected
     WHOLE      is read       the packet has been handled, which a recovery can delay
+
+A reservation lasts as long as the sender's line needs, and the pool has space for few. Slow lines would then be read
+one after the other, and keep everybody else waiting. So once half of the pool is in use, an MQTT upload goes to the
+*spool*, which is a temporary file, and reserves its size only when it is whole. An SDK frame must arrive within
+`partial_frame_ms` anyway. Without a spool, or without space in it, an upload waits unread.
 
 Two kinds of upload do not wait for space. One within the client's equal share of the pool must not depend on the
 subscribers of other clients. And a subscriber that is behind must be read, because its acknowledgements follow its
@@ -20,7 +26,7 @@ A paused client cannot be heard, so its timeouts do not run.
 from abc import abstractmethod
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Final
+from typing import Final, Protocol
 
 from cluster.config import Config
 from cluster.connection_point.clients.connections import Connections
@@ -36,6 +42,21 @@ PARTS: Final = 64
 
 By default, that bounds a reservation to 11 minutes, and a packet of 3 MB needs 5 kB/s.
 """
+
+
+class Spool(Protocol):
+    """Keeps bytes outside the memory, by connection number."""
+
+    def add(self, number: int) -> bool:
+        """Begin to keep a connection's bytes. Return False if there is no space."""
+
+    def append(self, number: int, data: bytes) -> int:
+        """Keep as many of these bytes as fit, and return their number."""
+
+    def read(self, number: int) -> bytes | None:
+        """Return a connection's bytes, or None if they cannot be read."""
+
+    def discard(self, number: int) -> None: ...
 
 
 class Sender(SocketEndpoint):
@@ -55,6 +76,15 @@ class Sender(SocketEndpoint):
     def is_ready(self) -> bool:
         """Whether the socket would be read, and the incomplete packet could then be handled."""
 
+    @property
+    def can_spool(self) -> bool:
+        """Whether the endpoint passes its reads to `Uploads.divert` while its connection is in `Uploads.spooled`."""
+        return False
+
+    def unspooled(self, data: bytes) -> None:
+        """Handle the bytes that were diverted. The frames that result must wait for the next flush."""
+        raise NotImplementedError
+
     @abstractmethod
     def has_unhandled(self, size: int) -> bool:
         """Return whether a whole packet of this size may still be outside every publish window."""
@@ -70,6 +100,7 @@ class Sender(SocketEndpoint):
 
 class Stage(Enum):
     BLOCKED = auto()
+    SPOOLING = auto()
     QUEUED = auto()
     READING = auto()
     WHOLE = auto()
@@ -83,13 +114,23 @@ class Upload:
     sender: Sender
     size: int
     missing: int
-    """The bytes that have not arrived."""
+    """The bytes that the sender has not handled."""
     cost: int
     """The bytes to reserve, which is what the pool will count for the publication."""
     stage: Stage = Stage.BLOCKED
     part_began_ms: int = 0
     """While READING, when the time for the next part began."""
     missing_before_part: int = 0
+
+
+@dataclass(slots=True)
+class Spooled:
+    """The diverted bytes of an upload. They can go on beyond its end."""
+
+    spool: Spool
+    size: int = 0
+    overflow: bytes = b""
+    """The last of them, for which the spool had no space."""
 
 
 class Uploads:
@@ -104,6 +145,9 @@ class Uploads:
         self.incomplete: dict[int, Upload] = {}
         """The uploads that are not WHOLE, by connection number."""
         self.whole: list[Upload] = []
+        self.spool: Spool | None = None
+        self.spooled: dict[int, Spooled] = {}
+        """The incomplete uploads that are or were SPOOLING, and have no reservation yet, by connection number."""
         self._reservations = Reservations[Upload](config.flow.publish_pool_bytes)
         self._sweep = Sweep(self.incomplete)
 
@@ -144,14 +188,39 @@ class Uploads:
         upload = self.incomplete.get(number)
         if upload is None or upload.stage is not Stage.BLOCKED:
             return
-        if upload.sender.is_ready:
+        if upload.sender.is_ready and not self._begin_spooling(upload):
             self._queue(upload)
             clients = self._credit.publishers + len(self.incomplete)
             if upload.cost <= self._reservations.limit // clients:
                 self.admit_now(number)
             else:
                 self._admit_next()
-        upload.sender.set_awaiting(upload.stage in _WAITING)
+        latest = self.incomplete.get(number)  # the spooled bytes may have begun the next packet
+        upload.sender.set_awaiting(latest is not None and latest.stage in _WAITING)
+
+    def _begin_spooling(self, upload: Upload) -> bool:
+        """Send an upload to the spool if it would take the pool beyond half. Return whether it goes there."""
+        number, pool = upload.sender.connection.number, self._reservations
+        if self.spool is None or not upload.sender.can_spool or number in self.spooled:
+            return False
+        fits = not pool.waiting and 2 * (pool.reserved + self._credit.pool_bytes + upload.cost) <= pool.limit
+        if fits or not self.spool.add(number):
+            return False
+        upload.stage, self.spooled[number] = Stage.SPOOLING, Spooled(self.spool)
+        return True
+
+    def divert(self, number: int, data: bytes) -> None:
+        """Keep a read of a connection that is in `spooled`."""
+        upload, spooled = self.incomplete[number], self.spooled[number]
+        kept = 0 if spooled.overflow else spooled.spool.append(number, data)
+        spooled.overflow += data[kept:]
+        spooled.size += len(data)
+        if upload.stage is Stage.SPOOLING and (spooled.overflow or spooled.size >= upload.missing):
+            upload.stage = Stage.BLOCKED
+            self.request(number)
+
+    def spooled_bytes(self, number: int) -> int:
+        return self.spooled[number].size if number in self.spooled else 0
 
     def _queue(self, upload: Upload) -> None:
         upload.stage = Stage.QUEUED
@@ -160,8 +229,8 @@ class Uploads:
     def admit_now(self, number: int) -> None:
         """Admit a connection's waiting upload, if it has one, even if the pool is full."""
         upload = self.incomplete.get(number)
-        if upload is not None and upload.stage in _WAITING:
-            if upload.stage is Stage.BLOCKED:
+        if upload is not None and upload.stage is not Stage.READING:
+            if upload.stage is not Stage.QUEUED:
                 self._queue(upload)
             self._reservations.grant(upload)
             self._begin_reading(upload)
@@ -174,6 +243,18 @@ class Uploads:
         upload.stage = Stage.READING
         self._begin_part(upload)
         upload.sender.set_awaiting(False)
+        if (number := upload.sender.connection.number) in self.spooled:
+            self._unspool(number, upload.sender)
+
+    def _unspool(self, number: int, sender: Sender) -> None:
+        spooled = self.spooled.pop(number)
+        data = spooled.spool.read(number)
+        spooled.spool.discard(number)
+        if data is None:
+            self.remove(number)
+            sender.time_out("its packet could not be read back from the temporary file")
+        else:
+            sender.unspooled(data + spooled.overflow)
 
     def _begin_part(self, upload: Upload) -> None:
         upload.part_began_ms, upload.missing_before_part = self._clock.now_ms, upload.missing
@@ -182,6 +263,13 @@ class Uploads:
         """End the upload of a connection that has closed or moved."""
         if (upload := self.incomplete.pop(number, None)) is not None:
             self._reservations.release(upload)
+        if (spooled := self.spooled.pop(number, None)) is not None:
+            spooled.spool.discard(number)
+
+    def socket_closed(self, number: int) -> None:
+        """End a connection's upload, unless it has arrived whole and only waits for the pool."""
+        if number in self.incomplete and self.spooled_bytes(number) < self.incomplete[number].missing:
+            self.remove(number)
 
     def _is_open(self, sender: Sender) -> bool:
         return self._sockets.get(sender.connection.number) is sender
@@ -209,20 +297,20 @@ class Uploads:
         for upload in self._sweep.batch(elapsed_ms):
             if upload.stage is Stage.READING:
                 self._check_progress(upload)
-            elif self.is_awaited(upload.sender.connection):
+            elif upload.stage in _WAITING and self.is_awaited(upload.sender.connection):
                 self.admit_now(upload.sender.connection.number)
         self.step()
 
     def _check_progress(self, upload: Upload) -> None:
         clock, limit_ms = self._clock, self._config.client_limits.partial_frame_ms
         arrived = upload.missing_before_part - upload.missing
-        if PARTS * arrived >= upload.size or not upload.sender.is_ready:
+        if PARTS * arrived >= upload.size or not upload.sender.is_ready or not self._reservations.waiting:
             self._begin_part(upload)
-        elif self._reservations.waiting and clock.now_ms - clock.unread_us // 1000 - upload.part_began_ms > limit_ms:
+        elif clock.now_ms - clock.unread_us // 1000 - upload.part_began_ms > limit_ms:
             self.remove(upload.sender.connection.number)
             upload.sender.time_out(
-                f"only {arrived} bytes of a packet of {upload.size} arrived in {clock.now_ms - upload.part_began_ms} ms"
-                " while other clients waited for its memory (flow.publish_pool_bytes)"
+                f"a packet of {upload.size} bytes stalled after {upload.size - upload.missing}: {arrived} arrived in "
+                f"{clock.now_ms - upload.part_began_ms} ms while other clients waited for flow.publish_pool_bytes"
             )
 
     def stalled(self, stalled_ms: int) -> None:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from cluster.connection_point.delivery.prompt_subscribers import is_narrow
+from cluster.connection_point.endpoints.uploads import Uploads
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.publishing.publisher_credit import LATE_US
 from cluster.health.verdict import (
@@ -21,8 +22,9 @@ LASTING_MS = 1000
 class Slowdown:
     """The limits that are in effect, each with the times of the first and the latest tick that found it."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: Parts, uploads: Uploads) -> None:
         self._parts = parts
+        self._uploads = uploads
         self._limits: dict[str, tuple[int, int]] = {}
         self._unread_clients = 0
         self._windows: dict[str, tuple[int, int]] = {}
@@ -49,6 +51,8 @@ class Slowdown:
             yield "process"
         elif parts.publication_intake.credit.late_publishers and narrow is None:
             yield "elsewhere"
+        elif self._uploads.queued:  # otherwise the pool is full because of that other limit
+            yield "pool"
         stalled = (one for one in parts.table.stalled.values() if not one.is_condition)  # those wait for others
         blocking = (one for one in stalled if one.holds and not (one.queue.is_prompt and one.connection is not None))
         if (session := next(blocking, None)) is not None:
@@ -62,7 +66,7 @@ class Slowdown:
         credit = self._parts.publication_intake.credit
         # A publisher with one message in flight is never late. Each withheld run is taken for one of them.
         withheld = min(self._parts.run_tokens.withheld, credit.publishers) if lasting else 0
-        publishers = max(self._unread_clients, credit.late_publishers, withheld)
+        publishers = max(self._unread_clients, credit.late_publishers, withheld, self._uploads.queued)
         gauges = {SLOWED_PUBLISHERS_GAUGE: publishers, SOCKET_WAIT_GAUGE: self._parts.clock.unread_us}
         for name, (window, round_trip_us) in self._windows.items():
             gauges |= {WINDOW_GAUGE + name: window, ROUND_TRIP_GAUGE + name: round_trip_us}

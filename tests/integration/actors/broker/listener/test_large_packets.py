@@ -7,6 +7,7 @@ import ssl
 import aiomqtt
 import pytest
 
+from actors.broker.listener import spool_file
 from cluster.config import ClientPort, Flow, MqttSettings, TlsFiles
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import ConnectPacket, PublishPacket
@@ -19,6 +20,11 @@ PICTURE = bytes(range(256)) * 2000
 CAMERAS = 4
 
 
+@pytest.fixture
+def full_spool(monkeypatch):
+    monkeypatch.setattr(spool_file, "FILE_BYTES", 0)
+
+
 @contextlib.asynccontextmanager
 async def full_pool(context=None, **sections):
     """Run a cluster whose pool is reserved by a stalled sender. Yield it, its MQTT port, and that sender's socket."""
@@ -28,15 +34,18 @@ async def full_pool(context=None, **sections):
         _, stalled = await asyncio.open_connection(LOOPBACK, port, ssl=context)
         with contextlib.closing(stalled):
             stalled.write(encode(ConnectPacket(version=4, client_id="stalled"), 4))
-            stalled.write(encode(PublishPacket("camera", PICTURE), 4)[:100])
+            stalled.write(encode(PublishPacket("camera", PICTURE[: len(PICTURE) // 2]), 4)[:100])
             await until(lambda: cluster.gauge("connection_point", "reserved_bytes"))
             yield cluster, port, stalled
 
 
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
 @pytest.mark.parametrize("way", ["tcp", "websockets"])
+@pytest.mark.parametrize("has_spool", [False, True], ids=["unread", "spooled"])
 @conversation
-async def test_uploads_wait_unread_and_then_arrive_whole(way, has_tls, tmp_path):
+async def test_uploads_wait_and_then_arrive_whole(way, has_tls, has_spool, tmp_path, request):
+    if not has_spool:
+        request.getfixturevalue("full_spool")
     context, sections = None, {}
     if has_tls:
         authority = Authority(tmp_path)
@@ -48,13 +57,15 @@ async def test_uploads_wait_unread_and_then_arrive_whole(way, has_tls, tmp_path)
         await archive.subscribe("camera", qos=1)
         uploads = asyncio.gather(*(one.publish("camera", PICTURE, qos=1) for one in cameras))
         await until(lambda: cluster.gauge("connection_point", "waiting_uploads") == CAMERAS)
-        assert cluster.gauge("connection_point", "mqtt_bytes_received") < len(PICTURE) // 2
+        received = cluster.gauge("connection_point", "mqtt_bytes_received")
+        assert received > CAMERAS * len(PICTURE) if has_spool else received < len(PICTURE) // 2
         stalled.close()
         await uploads
         assert [(await anext(archive.messages)).payload == PICTURE for _ in cameras] == [True] * CAMERAS
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("full_spool")
 @conversation
 async def test_paho_stays_connected_while_its_upload_waits():
     async with full_pool() as (_, port, stalled), aiomqtt.Client(LOOPBACK, port, keepalive=3) as camera:
