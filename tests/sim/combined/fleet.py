@@ -5,7 +5,8 @@
 * Without a cut, a plain TCP device is never disconnected, and a clean subscriber only by scaling.
 * A durable session never gets a will twice without a mark, and never for a connection that is still open.
 * The will is published if the device stays away, and not if a move or a crash disconnected it and it returns. Without a
-  cut, it is also published if the device dies and returns.
+  cut, it is also published if the device dies and returns. A clean session is admitted while the disk is full, so a
+  crash loses its will until the disk has space again.
 """
 
 import asyncio
@@ -116,6 +117,7 @@ class Member(MqttClient):
         self._fleet, self.is_plain, self._qos = fleet, run.sometimes("plain", 0.7), run.rng.randrange(3)
         self.topics = run.rng.choice((None, None, ALL, ALL, ALL, SHARED, COUNTED)) if subscribes else None
         self.since, self.got, self._last, self._count, self._quitted = inf, set(), {}, None, []
+        self._unstored_until = {}  # by connection: when the disk of a clean session's will has space again
         run.note(f"{name}: plain {self.is_plain}, persistent {self.is_persistent}, QoS {self._qos}, {self.topics}")
 
     def will(self):
@@ -126,6 +128,8 @@ class Member(MqttClient):
         while True:
             self.since, self.got, self._last, self._count = inf, set(), {}, None
             connection = await self.connect()
+            if not self.is_persistent:
+                self._unstored_until[connection] = run.network.full.get(connection.socket.peer, 0)
             is_certain = not run.has_outages and all(one.is_in for one in self.connections[-2:])
             is_due, had_session = had_session and self.is_persistent, self.is_persistent
             require(not is_certain or connection.is_resumed == is_due, f"noticed: {self.name} resumes: {not is_due}")
@@ -176,13 +180,19 @@ class Member(MqttClient):
             self._quitted.append(connection)
             connection.socket.close()
 
+    def _has_lost_will(self, connection):
+        """Return whether a crash has ended a connection whose will was still waiting for a full disk."""
+        was_unstored = connection.is_over and connection.ended <= self._unstored_until.get(connection, 0)
+        return was_unstored and self.run.faults.has_lost_point(connection.began, connection.ended)
+
     def verdicts(self):
         """Yield the wills whose fate is certain, each with whether it is due."""
         entered = [one for one in self.connections if one.is_in]
         for one, following in zip(entered, [*entered[1:], None], strict=False):
             is_last = one is self.connections[-1]
             if is_last and not one.said_goodbye:
-                yield one.will.payload, True
+                if not self._has_lost_will(one):
+                    yield one.will.payload, True
             elif self.run.has_cuts:  # the broker cannot tell a broken connection from a dead device
                 is_ours = one not in self._quitted and one.socket.latency_s is not None
                 if is_ours and following and following.entered < one.ended + WILL_HOLD_S - 2:
