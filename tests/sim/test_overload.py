@@ -310,6 +310,16 @@ def test_only_the_publishers_that_a_subscriber_receives_miss_their_turns(clean):
     assert max(counts) == DEVICES // 2
 
 
+def test_a_narrow_subscriber_gets_the_time_of_half_of_its_publishers():
+    broker, counts = Broker(), []
+    half_of_the_fleet(broker, window=20)
+    broker.flood(1)
+    for _ in range(20):
+        broker.flood(0.05)
+        counts.append(broker.parts.prompt_subscribers.hindered_publishers())
+    assert max(counts) == DEVICES // 4
+
+
 def test_a_publisher_that_the_subscriber_no_longer_receives_misses_no_further_turn():
     broker = Broker()
     half_of_the_fleet(broker, window=100)

@@ -21,8 +21,8 @@ measurement becomes exact. Each such mistake doubles the debt, so that the next 
 Only the publishers that a subscriber receives wait for it. Their acknowledgements are withheld, and in a busy process
 they also miss their turns in the backlog (`received_publishers.py`). The time of those turns goes to the subscriber,
 not to the other publishers. A *narrow* subscriber, whose window is below AMPLE_WINDOW, is limited by its round trip and
-not by the CPU. Nobody misses a turn for it. The shell shortens the trip instead, by reading its acknowledgements
-between the steps of a batch.
+not by the CPU. Its publishers miss no turn, and it gets less of their time. The shell also shortens its trip, by
+reading its acknowledgements between the steps of a batch.
 """
 
 from collections.abc import Collection
@@ -95,13 +95,18 @@ class PromptSubscribers:
         return self.received.without(connections, self._behind()) if self.holding else connections
 
     def hindered_publishers(self) -> int:
-        """Return the number of local publishers that miss their turns for the subscriber that has the most."""
-        return self.received.most(self._behind()) if self.holding else 0
+        """Return for how many local publishers the subscriber that holds the most is owed the time.
 
-    def _behind(self) -> list[int]:
+        A narrow subscriber's publishers count half, because it leaves a part of that time unused.
+        """
+        if not self.holding:
+            return 0
+        return max(self.received.most(self._behind()), self.received.most(self._behind(narrow=True)) // 2)
+
+    def _behind(self, *, narrow: bool = False) -> list[int]:
         """Return the sessions that make publishers wait because the process has too little time for them."""
         holding = self.holding.items() if self._clock.is_busy else ()
-        return [at for at, one in holding if one.lag and one.lag.holds and not is_narrow(one)]
+        return [at for at, one in holding if one.lag and one.lag.holds and is_narrow(one) == narrow]
 
     def hold(self, session: Session, chunk: Chunk | None, tokens: list[Token], runs: list[int]) -> None:
         """Make the publishers of the newest notifications wait, if a prompt subscriber's queue is too long.
