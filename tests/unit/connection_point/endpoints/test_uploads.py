@@ -65,6 +65,10 @@ class Site(Assembly):
         super().__init__(config, self._write, now_ms=lambda: self.time_ms)
         self.wait(TICK_MS)
 
+    @property
+    def uploads(self):
+        return self.roles[FORWARDER].machine.uploads
+
     def _write(self, peer, number, data):
         if peer == FORWARDER and data is None:
             self.closed.add(number)
@@ -370,7 +374,6 @@ def spooling(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr(spool_file, "BLOCK_BYTES", 3000)
     site = Site(queue_messages=1)
-    site.uploads = site.roles[FORWARDER].machine.uploads
     site.uploads.spool = spool_file.SpoolFile()
     site.send(site.login("mqtt"), MQTT_UPLOAD[:100])
     yield site
