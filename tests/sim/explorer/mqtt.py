@@ -198,7 +198,10 @@ class Subscriber(Connected):
             self.account.excuse(connection.excuse)
         elif not self._request.qos and (connection.excuse or self._was_cut(connection)):
             # The broker may skip the messages that were in flight, or whose sending it had not yet recorded on disk.
-            self.account.skip_in_flight(self.site.now - IN_FLIGHT_S, connection.ended)
+            # Just after a login, those are the queued ones, however old, as in `_login_failed`.
+            since = self.site.now - IN_FLIGHT_S
+            is_crash_after_login = connection.excuse == "crashed" and connection.began > since
+            self.account.skip_in_flight(-inf if is_crash_after_login else since, connection.ended)
 
     def _was_cut(self, connection):
         """Return whether a crash or a power failure has closed the socket, possibly before a DISCONNECT was read."""
