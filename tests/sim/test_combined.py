@@ -112,6 +112,11 @@ def test_the_keep_alive_ends_a_connection_whose_takeover_the_device_has_given_up
 
 
 @pytest.mark.full
+def test_a_will_that_lost_relays_delay_beyond_the_next_connack_is_dropped_and_logged():
+    assert play(81360753).failure is None
+
+
+@pytest.mark.full
 def test_logins_do_not_wait_for_a_socket_that_could_not_be_passed():
     assert play(91039, forced="+saturated,+paced,+fleet,+retained,+devices,+moves,+crash,-placement").failure is None
 

@@ -64,6 +64,7 @@ class Faults:
         self.kinds = {name: fault for name, fault in kinds.items() if name in run.features}
         self._begun = run.features & {"moves"}
         self._points_lost = []  # when connection points have crashed
+        self._relays_lost = []  # the two slots, the beginning and the end of each loss
         self._recoveries = []  # the beginning and end of each
         self.network.on_instruction.append(self._note_recovery)
         self.network.fails_to_pass = self._fails_to_pass
@@ -146,6 +147,10 @@ class Faults:
     def has_lost_point(self, since, until):
         """Return whether a connection point has crashed in this period."""
         return any(since <= at <= until for at in self._points_lost)
+
+    def has_lost_relays(self, slot, since, until):
+        """Return whether the messages between this connection point and another were lost in this period."""
+        return any(slot in slots and began <= until and since <= ended for slots, began, ended in self._relays_lost)
 
     def restart_coordinator(self):
         self.run.has_outages = True
@@ -253,4 +258,6 @@ class Faults:
     def _lose_relays(self):
         """Lose the messages between two connection points for a while, as a failing access point would."""
         self.run.has_outages, until = True, self.run.now + self.rng.choice((1, 2, 2, 7))
-        self.network.lossy |= dict.fromkeys(permutations(self.rng.choice(((0, 1), (0, 1), (0, 2), (1, 2)))), until)
+        slots = self.rng.choice(((0, 1), (0, 1), (0, 2), (1, 2)))
+        self.network.lossy |= dict.fromkeys(permutations(slots), until)
+        self._relays_lost.append((slots, self.run.now, until))

@@ -6,18 +6,23 @@
 * A durable session never gets a will twice without a mark, and never for a connection that is still open.
 * The will is published if the device stays away, and not if a move or a crash disconnected it and it returns. Without a
   cut, it is also published if the device dies and returns. A clean session is admitted while the disk is full, so a
-  crash loses its will until the disk has space again.
+  crash loses its will until the disk has space again. If lost relays delay a will for longer than the next CONNACK
+  waits, the broker may drop the will, and must log that.
 """
 
 import asyncio
 import json
 from collections import Counter
+from itertools import pairwise
 from math import inf
 
+from cluster.connection_point.login.takeovers import WAIT_MS
+from cluster.messages import Log
 from cluster.mqtt import packets
 from tests.sim.client import require
 from tests.sim.combined.devices import MqttClient
 from tests.sim.combined.messages import Message
+from tests.sim.combined.network import TICK_S
 from tests.sim.combined.roles import BOSS, Login, Rights
 
 WILL_HOLD_S = 8
@@ -35,6 +40,12 @@ class Fleet:
             run.history[0].roles["fleet"], run.history[0].users["fleet"] = Rights(prefixes=("fleet/", "gone")), "fleet"
         self._members = [Member(self, f"f{at}") for at in range(run.rng.choice((1, 2, 3, 4)))]
         self.faults = {"fleet": lambda: run.rng.choice(self._members).interrupt()}
+        self.drops = []  # the time and text of each log line about a dropped will
+        run.network.on_instruction.append(self._record_drop)
+
+    def _record_drop(self, _, instruction):
+        if type(instruction) is Log and instruction.text.startswith("will dropped"):
+            self.drops.append((self.run.now, instruction.text))
 
     async def start(self):
         watcher = await self.run.client("undertaker", durable=True, max_deliver=10**6)
@@ -86,6 +97,10 @@ class Fleet:
         is_accepted = message.outcome or (is_calm and not message.stream.socket.was_lost)
         return is_accepted and message.sent > member.since and (is_calm or message.qos)
 
+    def _missing_wills(self, verdicts):
+        outdated = {will for member in self._members for will in member.outdated_wills()}
+        return [f"no will {will}" for will, due in verdicts if due and not self.wills[will] and will not in outdated]
+
     async def finish(self):
         run = self.run
         await run.settled(lambda: run.moves.unrest() or self._missing())
@@ -96,9 +111,7 @@ class Fleet:
             member.leave()
         await asyncio.sleep(1)
         verdicts = [pair for member in self._members for pair in member.verdicts()]
-        await run.settled(
-            lambda: run.moves.unrest() or [f"no will {will}" for will, due in verdicts if due and not self.wills[will]]
-        )
+        await run.settled(lambda: run.moves.unrest() or self._missing_wills(verdicts))
         await asyncio.sleep(0.5)
         unwanted = [will for will, due in verdicts if not due and self.wills[will]]
         require(not unwanted, f"will: {unwanted} were published for devices that returned or said goodbye")
@@ -184,6 +197,15 @@ class Member(MqttClient):
         """Return whether a crash has ended a connection whose will was still waiting for a full disk."""
         was_unstored = connection.is_over and connection.ended <= self._unstored_until.get(connection, 0)
         return was_unstored and self.run.faults.has_lost_point(connection.began, connection.ended)
+
+    def outdated_wills(self):
+        """Yield the wills that lost relays have delayed beyond the next CONNACK, and whose drop is logged."""
+        drops = [at for at, text in self._fleet.drops if f"/{self.name}'" in text]
+        for one, following in pairwise(one for one in self.connections if one.is_in):
+            has_waited = following.entered - following.began >= WAIT_MS / 1000 - TICK_S  # by a clock that ticks
+            was_cut_off = self.run.faults.has_lost_relays(one.socket.peer.slot, following.began, following.entered)
+            if has_waited and was_cut_off and any(at >= following.entered for at in drops):
+                yield one.will.payload
 
     def verdicts(self):
         """Yield the wills whose fate is certain, each with whether it is due."""
