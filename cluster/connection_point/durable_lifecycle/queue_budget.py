@@ -13,7 +13,6 @@ queues are measured again in turn.
 """
 
 from collections import Counter
-from collections.abc import Iterator
 
 from cluster.connection_point.clients.loss_log import LossLog
 from cluster.connection_point.durable.session import DurableSession
@@ -41,7 +40,7 @@ class QueueBudget:
         self.paid: Counter[str] = Counter()
         """The notifications that each client has lost, until `LimitWatch` takes them."""
         self._drift: dict[int, int] = {}  # by session: the bytes that it has taken and released since it was measured
-        self._turns: Iterator[int] = iter(())  # the sessions that have yet to be measured in turn
+        self._turns: list[int] = []  # the sessions that have yet to be measured in turn
         self._calm_s = 0
 
     def enforce(self) -> None:
@@ -73,11 +72,10 @@ class QueueBudget:
             usage.shortage = None
             return
         self._rank_changed(shortage)
-        for _ in range(MEASURED_PER_S):
-            if (number := next(self._turns, None)) is None:
-                self._turns = iter(shortage.holdings.holders())
-                break
+        self._turns = self._turns or shortage.holdings.holders()
+        for number in self._turns[-MEASURED_PER_S:]:
             self._measure(shortage, abs(number))
+        del self._turns[-MEASURED_PER_S:]
 
     def _flush_waiting(self, shortage: Shortage) -> None:
         while shortage.waiting:
