@@ -13,9 +13,8 @@ in twice within that time, on machines whose clocks differ by more, can lose its
 from typing import Final
 
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.records import Session, last_login_of
 from cluster.connection_point.state.table import ClientTable
-from cluster.wire.mqtt_state import login_time_of
 
 ROUNDING_US: Final = 1000  # the error of a tick's time, by which the floor must not get ahead
 GENERATION_MS: Final = 300_000
@@ -26,12 +25,6 @@ _SETTLED: Final = "\1"  # another
 
 Device = str | bytes
 """What identifies a returning device: its client id, or its `digest_of_will`."""
-
-
-def last_login_of(session: Session) -> int:
-    """Return the time of a session's latest login, or 0 for an SDK session that has had none in this process."""
-    stored = None if session.durable is None else session.durable.mqtt
-    return session.login_us or (0 if stored is None else login_time_of(stored.instance))
 
 
 class LoginOrder:

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from cluster.connection_point.clients.connections import Connections
-from cluster.connection_point.clients.login_order import LoginOrder, last_login_of
+from cluster.connection_point.clients.login_order import LoginOrder
 from cluster.connection_point.clients.notice_board import NoticeBoard
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.login.takeovers import Takeovers
@@ -18,7 +18,7 @@ from cluster.connection_point.migration.handover import Handovers
 from cluster.connection_point.mqtt.will_watch import WillWatch
 from cluster.connection_point.mqtt.wills import Wills
 from cluster.connection_point.state.output import Output
-from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.records import Session, last_login_of
 from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import COORDINATOR_PEER, ClientBegan, Send, SessionTaken

@@ -11,11 +11,10 @@ from collections.abc import Collection
 
 import numpy as np
 
-from cluster.connection_point.clients.login_order import last_login_of
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.queue.marks import matches_of
-from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.records import Session, last_login_of
 from cluster.connection_point.stored_policy import digest, shared_policy
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import GroupMember
