@@ -137,6 +137,10 @@ class Again(NamedTuple):
 
     The pause is as long as the last call took.
     """
+    is_urgent: bool = False
+    """Whether the pause is only long enough for the events that are pending, so that the work may fill the core."""
+    receivers: tuple[Peer, ...] = ()
+    """The peers to which the work sends bulk data. The pause continues while a lane to one of them is congested."""
 
 
 class Disconnect(NamedTuple):

@@ -35,13 +35,15 @@ from cluster.messages import (
 )
 from cluster.metrics.measures import Backlog
 from cluster.wire.codec import decode_message, encode_message
-from cluster.wire.lane import Lane
+from cluster.wire.lane import WINDOW_BYTES, Lane
 
 TURN_NS = 50_000_000
 """Time budget for messages from peer processes per event loop iteration. The message in progress is always finished.
 
 Without it, one iteration would process a full 2 MB socket buffer, which takes 0.7 s for 100,000 unsubscriptions.
 """
+CONGESTED_BYTES = WINDOW_BYTES // 4
+"""The unacknowledged bytes of a lane from which bulk data waits. The peer acknowledges after half as many."""
 REDIAL_S = 0.1
 
 log = logging.getLogger("kittiwake")
@@ -169,6 +171,11 @@ class Lanes:
     def are_direct(self) -> bool:
         """Whether all the slices that this one has links to share its event loop."""
         return all(link.outgoing is not None for peer, link in self.links.items() if peer.layer in DATA_LAYERS)
+
+    def is_congested(self, peer: Peer) -> bool:
+        """Return whether the lane to a peer buffers so much that bulk data should wait."""
+        link = self.links.get(peer)
+        return link is not None and link.lane.held_bytes >= CONGESTED_BYTES
 
     def backlogs(self) -> list[Backlog]:
         """Return each peer's backlog of unacknowledged messages, as its minimum since the previous call."""

@@ -129,6 +129,8 @@ REST_NS_MIN = 1_000_000
 """Minimum pause between two steps of background work. uvloop would round a shorter one down to none."""
 YIELD_NS_MOST = 10_000_000
 """Maximum extra pause between two steps of background work when the CPU is contended."""
+CONGESTED_S = 0.005
+"""The interval at which background work checks whether a congested lane has drained."""
 
 log = logging.getLogger("kittiwake")
 
@@ -442,7 +444,7 @@ class Shell:
         self._is_marking = False
         self._turn_marks.append(busy_time().awake_ns())
 
-    def _rest(self) -> None:
+    def _rest(self, again: Again) -> None:
         """Pause background work between two of its steps, to leave CPU time for messages.
 
         The pause is as long as the last step took, plus the recent time spent waiting for a core. Background work thus
@@ -451,9 +453,13 @@ class Shell:
         self._resting = True
         before_ns, self._waited_ns = self._waited_ns, waited_for_core_ns()
         pause_ns = perf_counter_ns() - self._drain_began_ns + min(self._waited_ns - before_ns, YIELD_NS_MOST)
-        self._loop.call_later(max(pause_ns, REST_NS_MIN) / 1e9, self._rested)
+        pause_ns = REST_NS_MIN if again.is_urgent else max(pause_ns, REST_NS_MIN)
+        self._loop.call_later(pause_ns / 1e9, self._rested, again)
 
-    def _rested(self) -> None:
+    def _rested(self, again: Again) -> None:
+        if not self.is_stopped and any(map(self.lanes.is_congested, again.receivers)):
+            self._loop.call_later(CONGESTED_S, self._rested, again)
+            return
         self._resting = False
         self._drain_soon()
 
@@ -508,7 +514,7 @@ class Shell:
                 self.clients.resume(connection)
             case Again(rest):
                 if rest:
-                    self._rest()
+                    self._rest(instruction)
                 else:
                     self._drain_soon()
             case Connect(member):

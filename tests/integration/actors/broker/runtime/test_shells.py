@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from actors.broker.runtime.lanes import CONGESTED_BYTES
 from actors.broker.runtime.start import Clocked
 from actors.broker.storage.database import StoreError
 from cluster.client import Client, connect
@@ -43,6 +44,7 @@ from cluster.messages import (
     Persist,
     Received,
     RoundEnded,
+    SeenLately,
     Send,
     Spawn,
     StatusRequest,
@@ -403,6 +405,34 @@ async def test_who_asks_to_be_drained_after_a_rest_has_one_whatever_else_comes()
         assert drains[0], "nothing had been asked for"
         assert False in drains, "no turn fell into a rest"
         assert drains.count(True) > 1, "rests end"
+
+
+@conversation
+async def test_bulk_data_waits_while_its_lane_is_congested() -> None:
+    async with actors((MATCHER, 1), (EXIT_POINT, 1)) as (one, other):
+        await one.connect(other)
+        await other.script.until(LaneUp(one.peer))
+        (protocol,) = other.shell.lanes._owners
+        protocol.pause()
+        held: list[int] = []
+
+        def handle(event: Event) -> list[Instruction]:
+            if not isinstance(event, RoundEnded) or not event.rested or len(held) == 20:
+                return []
+            held.append(one.shell.lanes.links[other.peer].lane.held_bytes)
+            chunk = SeenLately(bytes(CONGESTED_BYTES // 4))
+            return [Send(other.peer, chunk), Again(rest=True, is_urgent=True, receivers=(other.peer,))]
+
+        one.script.handle = handle  # type: ignore[method-assign]
+        one.shell.post(Tick(1))
+        while len(held) < 4:
+            await asyncio.sleep(0.005)
+        await asyncio.sleep(0.05)
+        assert len(held) == 4
+        protocol.resume()
+        while len(held) < 20:
+            await asyncio.sleep(0.005)
+        assert max(held) < CONGESTED_BYTES
 
 
 @conversation
