@@ -6,8 +6,6 @@ from pathlib import Path
 
 from bench.sweep.runner import slow_environment
 
-COST = 2
-"""A paced process counts its CPU time this many times. That halves the messages that it takes to saturate it."""
 SYNC_NS = 1_000_000
 LOST_MAX = 0.03
 """A run is invalid if its workers have lost more than this share of their time by waiting for a real core."""
@@ -18,12 +16,16 @@ CHECK_S = 0.1
 FACTOR_MIN, FACTOR_MAX = 1.0, 40.0
 
 
-def environment(folder: Path, cores: int) -> dict[str, str]:
-    """Return the variables of a process that runs on a new slowed clock, and starts a cluster on it."""
+def environment(folder: Path, cores: int, slowdown: int) -> dict[str, str]:
+    """Return the variables of a process that runs on a new slowed clock, and starts a cluster on it.
+
+    Args:
+        slowdown: How many times a paced process counts its CPU time. Slower cores take fewer messages to saturate.
+    """
     variables = slow_environment(folder, SLOW_TIME_RAY="1")
     return variables | {
         "SLOW_TIME_LIBRARY": variables["LD_PRELOAD"],
-        "SLOW_TIME_COST": str(COST),
+        "SLOW_TIME_COST": str(slowdown),
         "SLOW_TIME_SYNC_NS": str(SYNC_NS),
         "SLOW_TIME_CORES": str(cores),
     }

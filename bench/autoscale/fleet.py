@@ -147,8 +147,8 @@ class Fleet(Network):
     def begin(self, event: str) -> None:
         """Begin a phase's event, and end that of the previous phase."""
         for device in self._busy:
-            device.is_flooding = event == "saturate" or (event == "flood" and device is self._busy[0])
-            device.window = FLOOD_WINDOW if device.is_flooding and event == "flood" else type(device).window
+            device.is_flooding = event == "saturate" or (event == "hot" and device is self._busy[0])
+            device.window = FLOOD_WINDOW if device.is_flooding and event == "hot" else type(device).window
             device.pump()
         for device in self.devices if event == "storm" else ():
             if isinstance(device, Device) and device.is_online:

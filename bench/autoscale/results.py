@@ -9,8 +9,13 @@ import numpy as np
 import numpy.typing as npt
 
 from bench.autoscale.clock import LOST_MAX
+from cluster.metrics.load import LEAP
 
 OBJECTIVE_MS, GOOD_MS = 250, 100
+MATCHING_MIN = 0.5
+"""With SDK publishers, a calibration is invalid unless matching takes more than this share of the worker's time."""
+WINDOW_S = 5
+"""The lowest throughput is a mean over this many seconds, because acknowledgements come in waves."""
 FAULTS = ("missed", "missed_alarms", "duplicates", "out_of_order", "unexpected")
 """The ledger's counts that must be zero."""
 
@@ -73,6 +78,33 @@ def summary_of(rows: Sequence[Row], devices: int, recovery_phases: int = 2) -> d
         "lost_time_percent": round(100 * lost, 1),
         "worst_generator_turn_ms": max(row["turn_ms"] for row in rows),
     }
+
+
+def throughput_of(rows: Sequence[Row], capacity: float) -> dict[str, float]:
+    """Return what the cluster has carried while it had a backlog, in multiples of one worker's capacity."""
+    acked = [row["acked"] / capacity for row in rows if row["s"] > 0 and has_backlog(row)]
+    of_eight = [row["acked"] / capacity for row in rows if row["workers"] == LEAP and has_backlog(row)]
+    means = [statistics.mean(acked[end - WINDOW_S : end]) for end in range(WINDOW_S, len(acked) + 1)]
+    return {
+        "lowest_throughput": round(min(means, default=0), 2),
+        "throughput_of_eight": round(statistics.median(of_eight or [0]), 2),
+    }
+
+
+class Calibration(NamedTuple):
+    """What one saturated worker does once it is warm."""
+
+    capacity: float
+    """Readings per second."""
+    matching: float
+    """The share of its time that matching takes."""
+
+    @classmethod
+    def of(cls, rows: Sequence[Row]) -> Calibration:
+        """Evaluate a calibration's timeline, whose first half warms the worker up."""
+        warm = [row for row in rows if 2 * row["s"] > rows[-1]["s"]]
+        capacity, matching = (statistics.mean(row[key] for row in warm) for key in ("acked", "matching"))
+        return cls(round(capacity), round(matching, 2))
 
 
 def failures(result: Mapping[str, Any]) -> list[str]:

@@ -20,6 +20,8 @@ from cluster.client.streams import SubscriptionGroup
 DEVICES_EACH = 20
 """A publisher is a gateway, with the window and the queue of this many devices."""
 FILTER_CLIENTS = 4
+GROUP_FILTERS, PAUSE_S = 5000, 1
+"""The clients subscribe in groups of this size, with pauses, so that indexing the filters causes no growth."""
 SENSORS = [f"s{number}" for number in range(18)]
 SAMPLES = np.random.default_rng(1).integers(0, 1000, (1009, len(SENSORS)))
 """The sensors' values, through which each publisher cycles."""
@@ -95,16 +97,19 @@ class SdkFleet(Fleet):
         self._gateways = [Gateway(sdk, LIGHT_DEVICES + one) for one in range(devices // DEVICES_EACH)]
         super().__init__(mqtt, LIGHT_DEVICES, self._gateways)
         self._sdk, self._stack = sdk, contextlib.AsyncExitStack()
-        self._filters = [heavy_filters(filters // FILTER_CLIENTS, one) for one in range(FILTER_CLIENTS)]
-        self._matches: list[tuple[int, int, int]] = []  # subscriber, publisher and number
+        groups = max(filters // GROUP_FILTERS, FILTER_CLIENTS)
+        self._filters = [heavy_filters(filters // groups, one) for one in range(groups)]
+        self._matches: list[tuple[int, int, int]] = []  # group, publisher and number
         self._readers: list[asyncio.Task[None]] = []
 
     async def open(self) -> None:
-        """Subscribe with pauses, so that indexing the filters causes no growth."""
+        clients = [
+            await self._stack.enter_async_context(_client(self._sdk, f"filters-{one}")) for one in range(FILTER_CLIENTS)
+        ]
         for place, (texts, _) in enumerate(self._filters):
-            client = await self._stack.enter_async_context(_client(self._sdk, f"filters-{place}"))
-            self._readers.append(asyncio.create_task(self._read(place, await client.subscribe_many(texts))))
-            await asyncio.sleep(2)
+            group = await clients[place % FILTER_CLIENTS].subscribe_many(texts)
+            self._readers.append(asyncio.create_task(self._read(place, group)))
+            await asyncio.sleep(PAUSE_S)
 
     async def _read(self, place: int, matches: SubscriptionGroup) -> None:
         async for one in matches:

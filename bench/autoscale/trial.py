@@ -23,7 +23,16 @@ from bench.autoscale.case import LOW, Case, Phase
 from bench.autoscale.clock import FACTOR_MIN, Clock
 from bench.autoscale.deployment import Deployment, one_machine, three_hosts
 from bench.autoscale.fleet import Fleet
-from bench.autoscale.results import HEADER, OBJECTIVE_MS, Row, has_backlog, line_of, quantile_ms, summary_of
+from bench.autoscale.results import (
+    HEADER,
+    OBJECTIVE_MS,
+    Row,
+    has_backlog,
+    line_of,
+    quantile_ms,
+    summary_of,
+    throughput_of,
+)
 from bench.autoscale.sdk_fleet import SdkFleet
 from bench.common.brokers import inside
 from bench.machines.hosts import isolate
@@ -123,16 +132,19 @@ class Trial:
         print(line_of(row), file=sys.stderr)
         return row
 
-    def result(self) -> dict[str, Any]:
+    def result(self, recoveries: int) -> dict[str, Any]:
         """Add the latencies by the second in which the readings were due to the timeline, and summarise it."""
         readings, alarms = self._fleet.latencies()
         ends_s = [self.began_s + row["s"] for row in self.rows]
         quantiles = readings.quantiles_ms(ends_s, 0.99), alarms.quantiles_ms(ends_s, 1)
         for row, p99_ms, alarm_ms in zip(self.rows, *quantiles, strict=True):
             row |= {"due_p99_ms": p99_ms, "due_alarm_ms": alarm_ms}
+        summary = summary_of(self.rows, len(self._fleet.devices), 1 if self._case.shape == "peak" else 2)
+        if self._case.capacity:
+            summary |= throughput_of(self.rows, self._case.capacity)
         return {
             "case": self._case,
-            "summary": summary_of(self.rows, len(self._fleet.devices), 1 if self._case.shape == "peak" else 2),
+            "summary": summary | {"recoveries": recoveries},
             "ledger": self._fleet.ledger(),
             "first_workers": self.first_workers,
             "rows": self.rows,
@@ -152,6 +164,12 @@ def _operations(folder: Path, began_s: float) -> list[dict[str, Any]]:
         }
         for one in (json.loads(path.read_text()) if path.exists() else ())
     ]
+
+
+def _recoveries(folder: Path) -> int:
+    """Return how often the cluster has taken a process for dead. The benchmark itself kills none."""
+    status = json.loads((folder / "status.jsonl").read_text().splitlines()[-1])
+    return int(status["recovered"] + (status["recovery"] is not None))
 
 
 async def measure(case: Case, deployment: Deployment, folder: Path, slowed: Mapping[str, str]) -> dict[str, Any]:
@@ -187,7 +205,7 @@ async def measure(case: Case, deployment: Deployment, folder: Path, slowed: Mapp
         finally:
             clock.set(FACTOR_MIN)
             await fleet.close()
-    return trial.result() | {"operations": _operations(folder, trial.began_s)}
+    return trial.result(_recoveries(folder)) | {"operations": _operations(folder, trial.began_s)}
 
 
 async def run(case: Case, folder: Path) -> None:

@@ -22,12 +22,14 @@ INTERVAL_S = 0.5
 
 
 def sample_of(status: ClusterStatus) -> dict[str, Any]:
-    """Return the number of processes with slices, and each one's clients and busy time. A split counts as growth."""
+    """Return the number of processes with slices, and each one's clients and load. A split counts as growth."""
     processes: dict[object, list[Any]] = {}
     for member in sorted(status["members"], key=lambda one: (one["layer"] != "connection_point", one["slot"])):
         if "pid" in member:
             processes.setdefault((member["host"], member["pid"]), []).append(member)
+    matchers = [one.get("measures", {}) for one in status["members"] if one["layer"] == "matcher"]
     return {
+        "matching": max((one.get("useful_share") or 0 for one in matchers), default=0),
         "workers": max(len(processes), 1),
         "clients": [sum(one.get("counters", {}).get("connections", 0) for one in own) for own in processes.values()],
         "busy": [round(100 * use_of(own)) for own in processes.values()],

@@ -10,7 +10,7 @@ from bench.autoscale import command, plot
 from bench.autoscale.case import Case
 from bench.autoscale.clock import FACTOR_MIN, next_factor
 from bench.autoscale.fleet import Fleet
-from bench.autoscale.results import Latencies, failures, summary_of, table_of
+from bench.autoscale.results import Calibration, Latencies, failures, summary_of, table_of, throughput_of
 from bench.autoscale.sdk_fleet import SAMPLES, SENSORS, heavy_filters
 from bench.overload.mqtt.case import LIGHT_DEVICES
 from bench.overload.mqtt.network import Address
@@ -52,6 +52,18 @@ def test_the_recovery_from_a_peak_is_summarised_apart_from_the_shrinking():
     assert (summary["backlog_gone_s"], summary["p99_under_250_ms_from_s"]) == (2, 1)
     assert (summary["most_workers"], summary["final_workers"], summary["at_most_two_workers_from_s"]) == (4, 2, 4)
     assert summary["reconnects_per_device"] == 2.5
+
+
+def test_the_throughput_counts_only_seconds_with_a_backlog():
+    rows = timeline([900] * 9 + [10], [900] * 10, [1] * 6 + [8] * 4)
+    for row, acked in zip(rows, [500, 500, 0, 500, 500, 500, 1000, 3000, 3500, 100], strict=True):
+        row["acked"] = acked
+    assert throughput_of(rows, 500) == {"lowest_throughput": 0.8, "throughput_of_eight": 6}
+
+
+def test_a_calibration_leaves_out_the_warming_up():
+    rows = [{"s": s, "acked": 100 if s <= 2 else 700, "matching": 0.9 if s <= 2 else 0.6} for s in range(-3, 5)]
+    assert Calibration.of(rows) == (700, 0.6)
 
 
 def test_a_latency_belongs_to_the_second_in_which_its_reading_was_due():
