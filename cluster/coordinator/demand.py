@@ -14,6 +14,9 @@ least its capacity, because the rest is queued in the devices. Only its duration
 After a small step of growth, DRAINING lasts only for what is left of LASTING_MS. Workers with few clients each drain
 a backlog without a noticeable wait, so within that time DRAINING also continues while any process is LOADED.
 
+The connection points do not report every wait. Batches come in waves, and publishers with one batch in flight each may
+never be late. So while publications arrive, a load of FULL is saturation in itself, and one of NO_IDLE continues it.
+
 A process that one publisher keeps busy does not count, because more workers would not help.
 """
 
@@ -34,6 +37,8 @@ LOGIN_WEIGHT = 0.25
 """Time that is spent on logins counts for this much, because a reconnect storm ends by itself."""
 NO_IDLE = 0.9
 """Small batches keep a process at most this busy. Above it, the load rises to 1, at once if publishers wait."""
+FULL = 0.98
+"""A process with this load is saturated even if no connection point reports that publishers wait."""
 LEARNING = 0.2  # the weight of one measurement in `_message_factor`
 MEMORY_MS = 6 * 3_600_000  # the time constant with which it decays, in case the messages have become cheaper
 NEARLY_LOADED = 0.7  # from this mean load on, the next worker's process is started in advance
@@ -87,7 +92,7 @@ class Demand:
             self.of_process |= dict.fromkeys(loads, load := sum(loads.values()))
             if load >= LOADED:
                 self._learn(works, elapsed_ms)
-        may_count = self._moves_clients and self._do_publishers_wait()
+        may_count = self._moves_clients and (self._do_publishers_wait() or self._is_any_process_full())
         weights = list(map(self._saturation_weight, processes.values())) if may_count else []
         self.is_saturated = any(weights)
         self._advance(max(weights, default=0.0))
@@ -123,6 +128,15 @@ class Demand:
     def _do_publishers_wait(self) -> bool:
         records = self._shared.records.values()
         return any(SLOWED_GAUGE + limit in one.counters for one in records for limit in ("process", "elsewhere"))
+
+    def _is_any_process_full(self) -> bool:
+        # DRAINING begins with a resize, and so does not show that a process has been saturated.
+        threshold = NO_IDLE if self.saturation in (BRIEF, RECURRING, LASTING) else FULL
+        return max(self.of_process.values(), default=0) >= threshold and self._publications_per_s() > 0
+
+    def _publications_per_s(self) -> float:
+        points = [one for peer, one in self._shared.records.items() if peer.layer == CONNECTION_POINT]
+        return sum(rate((one.measured_before, one.measured), "accepted") or 0 for one in points if one.measured)
 
     def _saturation_weight(self, works: dict[Peer, Work]) -> float:
         """Return how much a process's time counts towards lasting saturation, from 0 to 1."""
@@ -172,8 +186,6 @@ class Demand:
 
     def document(self) -> dict[str, Any]:
         """Return the key `load` of the status."""
-        points = [one for peer, one in self._shared.records.items() if peer.layer == CONNECTION_POINT]
-        per_s = sum(rate((one.measured_before, one.measured), "accepted") or 0 for one in points if one.measured)
-        level = self.level
+        per_s, level = self._publications_per_s(), self.level
         capacity = round(per_s / level) if per_s and level >= MEASURABLE else None
         return {"share": round(level, 4), "capacity_per_s": capacity, "saturation": self.saturation or None}
