@@ -17,7 +17,9 @@ from actors.broker.runtime.transport import Identity
 from cluster.messages import Event, Peer
 
 RUN_NS = 10_000_000
-"""How long messages are handed over before the event loop serves clients and timers again."""
+"""How long messages are handed over in one iteration of the event loop (a turn), by all calls of `run` together."""
+UNNOTICED_NS = 1_000_000
+"""Less work than this is carried over to the next turn, because learning that a turn has ended costs a callback."""
 
 
 class LocalLanes:
@@ -37,17 +39,22 @@ class LocalLanes:
         self.worked_ns = 0
         """When any of the slices last finished its input or its turn, by `perf_counter_ns`."""
         self._is_running = self._is_scheduled = False
+        self._spent_ns = 0  # of this turn's RUN_NS
 
     def run(self) -> None:
-        """Deliver the queued messages, and those that they cause. Has no effect during a delivery."""
+        """Deliver the queued messages, and those that they cause, as far as this turn's budget allows.
+
+        Has no effect during a delivery.
+        """
         due, urgent = self.due, self.urgent
-        if self._is_running or not (due or urgent):
+        if self._is_running or not (urgent or (due and self._spent_ns <= RUN_NS)):
             return
         self._is_running = True
+        began_ns = perf_counter_ns()
         try:
             while self.pending_writes:  # the caller may be another slice, before the exit point has ended its turn
                 self.pending_writes.pop()()
-            until_ns = perf_counter_ns() + RUN_NS
+            until_ns = began_ns + RUN_NS - self._spent_ns
             has_time = True
             while has_time and (due or urgent):
                 if not urgent:
@@ -60,7 +67,8 @@ class LocalLanes:
                     has_time = perf_counter_ns() <= until_ns
         finally:
             self._is_running = False
-        if due:
+        self._spent_ns += perf_counter_ns() - began_ns
+        if due or urgent or self._spent_ns > min(UNNOTICED_NS, RUN_NS):
             self.run_soon()
 
     def run_soon(self) -> None:
@@ -68,8 +76,12 @@ class LocalLanes:
             self._is_scheduled = True
             asyncio.get_running_loop().call_soon(self._run_scheduled)
 
+    def begin_turn(self) -> None:
+        self._spent_ns = 0
+
     def _run_scheduled(self) -> None:
         self._is_scheduled = False
+        self.begin_turn()
         self.run()
 
 

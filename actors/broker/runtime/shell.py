@@ -369,6 +369,7 @@ class Shell:
         heartbeats, and the coordinator would declare this process dead.
         """
         if perf_counter_ns() - self._ticked_ns > TICK_OVERDUE_NS:
+            self._handover.begin_turn()  # the event loop would do that only after the reads
             was_reading, self._is_reading = self._is_reading, True
             for inbox in list(self._handover.inboxes.values()):
                 inbox.tick()

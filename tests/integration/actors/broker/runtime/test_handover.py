@@ -3,6 +3,8 @@
 import asyncio
 from unittest.mock import Mock
 
+import pytest
+
 from actors.broker.runtime import local_lanes
 from actors.broker.runtime.local_lanes import LocalLanes
 from cluster.messages import (
@@ -120,3 +122,19 @@ async def test_an_incarnation_in_another_process_replaces_a_neighbour():
         await new.script.until(Received(receiver.peer, Delivered([2])))
         assert not received(receiver)
         assert not received(old)
+
+
+@pytest.mark.parametrize(("cost_ms", "expected"), [(100, 1), (3, 4)])
+@conversation
+async def test_all_calls_in_one_turn_share_its_budget(monkeypatch, cost_ms, expected):
+    """Each tick, commit and read calls `run`, and may bring a message."""
+    async with actors(*PAIR, handover=(handover := LocalLanes())) as (sender, receiver):
+        await sender.connect(receiver)
+        monkeypatch.setattr(local_lanes, "perf_counter_ns", lambda: 1_000_000 * cost_ms * len(received(receiver)))
+        messages = [Delivered([number]) for number in range(20)]
+        for message in messages:
+            sender.shell.lanes.send(receiver.peer, message)
+            handover.run()
+        assert len(received(receiver)) == expected
+        await receiver.script.until(Received(sender.peer, messages[-1]))
+        assert received(receiver) == messages

@@ -63,6 +63,7 @@ async def test_it_is_read_and_answered_before_the_next_step(tmp_path, monkeypatc
         queue_step(shell, lambda: send_ping(client, shell, number))
         queue_step(shell, lambda: events.append("step"))
         while shell._handover.due:
+            shell._handover.begin_turn()
             shell._handover.run()
         kinds = [type(one) for one in events]
         assert kinds.index(ClientBytes) < kinds.index(RoundEnded, kinds.index(ClientBytes)) < kinds.index(str)
