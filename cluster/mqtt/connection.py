@@ -20,7 +20,7 @@ methods, `encode_*` and `puback` are fast paths that return it at once. `login.i
 """
 
 from collections import deque
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from contextlib import suppress
 from struct import Struct
 from typing import Final, cast
@@ -410,7 +410,9 @@ class MqttConnection:
             self._direct_encoder = DirectEncoder(numbers, self._subscribing, link)
         return plain_packets(payload, matches, numbers, self._subscribing, link).joined
 
-    def encode_range(self, positions: range, payload: bytes, numbers: bytes) -> tuple[bytes, SentRange] | None:
+    def encode_range(
+        self, positions: range, origins: Iterable[tuple[str, int, int]], payload: bytes, numbers: bytes
+    ) -> tuple[bytes, SentRange] | None:
         """Begin the first delivery of a persistent session's notifications, if each matches one subscription.
 
         Returns the QoS 1 packets to write, and the exchanges to store; None if the notifications need `handle_frame`.
@@ -418,7 +420,7 @@ class MqttConnection:
         link = self.link
         if not self._is_idle or link.is_over or link.to_client or link.to_broker or len(numbers) != 4 * len(positions):
             return None
-        plain = plain_packets(payload, b"\1\0\0\0" * len(positions), numbers, self._subscribing, link)
+        plain = plain_packets(payload, b"\1\0\0\0" * len(positions), numbers, self._subscribing, link, origins)
         sent = SentRange(positions.start, plain.copies)
         if not plain.is_qos_1 or (packet_ids := sent.packet_ids)[-1] > IDENTIFIERS:
             return None

@@ -25,7 +25,7 @@ from cluster.messages.hand_back import SharedMessage
 from cluster.mqtt.exchanges import Exchanges, SharedMatch
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import NO_PROPERTIES, Properties, PublishPacket
-from cluster.mqtt.payloads import message_of, tests_metrics
+from cluster.mqtt.payloads import SDK_QOS, message_of, tests_metrics
 from cluster.mqtt.plain_delivery import PlainPackets, plain_packets, retained_packets
 from cluster.mqtt.rule_results import result_content, result_topic, skip_notice
 from cluster.mqtt.subscribing import MqttSubscription, Subscribing
@@ -68,10 +68,12 @@ class Delivering:
         """
         count = len(frame.matches) // 4
         positions = struct.unpack(f"<{len(frame.positions) // 8}Q", frame.positions) or (1,) * count
+        runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
         if frame.facts or any(frame.redelivered) or not self._exchanges.takes_plain:
             plain = PlainPackets([b""] * count)  # an empty packet means that the fast encoder does not apply
         else:
-            plain = plain_packets(frame.payload, frame.matches, frame.numbers, self._subscribing, self._link)
+            origins = map(frame.runs.__getitem__, runs)
+            plain = plain_packets(frame.payload, frame.matches, frame.numbers, self._subscribing, self._link, origins)
         if plain.joined:
             self._exchanges.send_plain(positions, plain.joined)
             return
@@ -79,7 +81,6 @@ class Delivering:
         numbers = struct.unpack(f"<{len(frame.numbers) // 4}I", frame.numbers)
         payload_at = numbers_at = 0
         lengths = struct.unpack(f"<{len(frame.lengths) // 4}I", frame.lengths)
-        runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
         all_flags = frame.redelivered or bytes(len(lengths))
         for_groups = self._shared_messages(frame, numbers)
         all_facts: Sequence[Facts | None] = frame.facts or (None,) * len(lengths)
@@ -359,6 +360,6 @@ def _message(attributes: dict[str, Any], content: Content | None, publisher: str
     """Return a publication's topic and content. An SDK publication becomes JSON with QoS 1."""
     if content is None:
         own_topic, payload = message_of(attributes, publisher)
-        return own_topic, Content(payload=payload, qos=1)
+        return own_topic, Content(payload=payload, qos=SDK_QOS)
     topic = attributes.get("topic")
     return topic if is_topic(topic) else topic_of_client(publisher), content

@@ -1,6 +1,7 @@
 """Converts an SDK publication to an MQTT message. `cluster/payloads/` converts in the opposite direction."""
 
 from collections.abc import Mapping
+from typing import Final
 
 import msgspec
 
@@ -12,7 +13,12 @@ from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 from cluster.payloads.sparkplug import SOURCE_NAMES
 
-__all__ = ["PayloadReader", "PayloadRule", "message_of", "tests_metrics"]
+__all__ = ["SDK_QOS", "PayloadReader", "PayloadRule", "message_of", "tests_metrics"]
+
+SDK_QOS: Final = 1
+"""The QoS with which an SDK publication counts as published."""
+
+_to_json = msgspec.json.Encoder().encode
 
 
 def message_of(attributes: Mapping[str, Value], client_id: str) -> tuple[str, bytes]:
@@ -22,8 +28,10 @@ def message_of(attributes: Mapping[str, Value], client_id: str) -> tuple[str, by
     """
     topic = attributes.get("topic")
     if not is_topic(topic):
-        return topic_of_client(client_id), msgspec.json.encode(attributes)
-    return topic, msgspec.json.encode({name: value for name, value in attributes.items() if name != "topic"})
+        return topic_of_client(client_id), _to_json(attributes)
+    others = {**attributes}
+    del others["topic"]
+    return topic, _to_json(others)
 
 
 def tests_metrics(tree: Tree) -> bool:

@@ -9,6 +9,7 @@ not match SDK publications.
 """
 
 import re
+from functools import lru_cache
 from typing import TypeGuard
 
 from cluster.language import patterns, topics, tree
@@ -83,6 +84,7 @@ def has_exact_filter(topic_filter: str) -> bool:
     return topics.is_exact(topic_filter)
 
 
+@lru_cache(maxsize=1024)
 def topic_of_client(client_id: str) -> str:
     """Return the topic for a client's publications that have none. Forbidden characters are percent-encoded."""
     kept = []

@@ -1,5 +1,6 @@
 """The notifications that a durable session sends together, and their Notify frame."""
 
+from collections.abc import Iterator
 from operator import attrgetter
 
 import msgspec
@@ -37,14 +38,16 @@ class NotifyBatch(msgspec.Struct, frozen=True):
         positions = range(entries[0].position, entries[-1].position + 1)  # only redeliveries are sent out of order
         return positions if len(positions) == len(entries) else None
 
-    def columns(self) -> tuple[bytes, bytes]:
-        """Return the joined payloads, and the joined subscription numbers."""
-        return b"".join(map(_payload, self.entries)), b"".join(map(_numbers, self.entries))
+    def columns(self) -> tuple[Iterator[RunKey], bytes, bytes]:
+        """Return each notification's origin, the joined payloads, and the joined subscription numbers."""
+        entries = self.entries
+        return map(_run, entries), b"".join(map(_payload, entries)), b"".join(map(_numbers, entries))
 
     def frame(self) -> Notify:
         entries = self.entries
+        origins, payload, numbers = self.columns()
         runs: dict[RunKey, int] = {}
-        run = [runs.setdefault(one, len(runs)) for one in map(_run, entries)]
+        run = [runs.setdefault(one, len(runs)) for one in origins]
         flags = [
             REDELIVERED * one | GIVEN * other for one, other in zip(self.again, map(_is_given, entries), strict=True)
         ]
@@ -52,7 +55,6 @@ class NotifyBatch(msgspec.Struct, frozen=True):
             flags[index] |= SUSPECT
         for index in self.delayed:
             flags[index] |= DELAYED
-        payload, numbers = self.columns()
         return Notify(
             list(runs),
             columns.pack(columns.UINT32, run),

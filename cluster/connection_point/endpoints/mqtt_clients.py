@@ -8,7 +8,7 @@ A device's single reading takes a shorter path: it needs no frame in either dire
 Likewise, a persistent session's QoS 1 notifications are sent and settled as ranges, without frames.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
@@ -307,9 +307,11 @@ class MqttEndpoint(Sender):
     def send_unacknowledged(self, payload: bytes, matches: bytes, numbers: bytes) -> bool:
         return not self._is_disconnected and self._send(self._protocol.encode_unacknowledged(payload, matches, numbers))
 
-    def send_range(self, positions: range, payload: bytes, numbers: bytes) -> bool:
+    def send_range(
+        self, positions: range, origins: Iterable[tuple[str, int, int]], payload: bytes, numbers: bytes
+    ) -> bool:
         durable = None if self._is_disconnected else unhindered_session(self.connection)
-        if durable is None or (begun := self._protocol.encode_range(positions, payload, numbers)) is None:
+        if durable is None or (begun := self._protocol.encode_range(positions, origins, payload, numbers)) is None:
             return False
         data, sent = begun
         record_sent(durable, sent)

@@ -10,7 +10,7 @@ An endpoint passes its client's frames to `Turns.submit`. The connection point r
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from cluster.messages import Instruction, PassClient
 from cluster.mqtt.connection import MqttConnection
@@ -45,7 +45,9 @@ class ClientEndpoint(ABC):
         """
         return False
 
-    def send_range(self, positions: range, payload: bytes, numbers: bytes) -> bool:
+    def send_range(
+        self, positions: range, origins: Iterable[tuple[str, int, int]], payload: bytes, numbers: bytes
+    ) -> bool:
         """Try to send a durable session's notifications without a frame. None may have a flag or be a rule's result."""
         return False
 

@@ -2,7 +2,10 @@
 
 import pytest
 
+from cluster.messages import ClientConnected
 from cluster.mqtt.packets import PubackPacket, SubscribePacket, TopicRequest, UnsubscribePacket
+from cluster.wire.codec import encode_frame
+from tests.support.cluster import connection_point as sdk
 from tests.support.mqtt.many_devices import Fleet
 from tests.support.mqtt.steps import acknowledge, publish, with_persistent_subscriber
 from tests.unit.mqtt.cost_support import calls_of
@@ -42,6 +45,23 @@ def test_calls_per_message_to_a_persistent_session():
     replies = b"".join(b"\x40\2" + packet.packet_id.to_bytes(2) for packet in fleet.got(0))
     assert len(replies) == 4 * 40
     assert calls + calls_of(lambda: (fleet.send({0: replies}), fleet.settle())) <= 40 * 34
+
+
+@pytest.mark.parametrize(("attributes", "topic"), [({"topic": "t"}, "t"), ({}, "kittiwake/lab")])
+def test_calls_per_sdk_publication_to_a_persistent_session(attributes, topic):
+    fleet, _ = with_persistent_subscriber(0)
+    fleet.assembly.feed(fleet.peer, ClientConnected(1))
+
+    def send(frame):
+        fleet.send({1: encode_frame(frame)})
+        fleet.settle()
+
+    send(sdk.hello("lab"))
+    send(sdk.publish(1, 40, no2=41, **attributes))
+    assert acknowledge(fleet) == 40
+    calls = calls_of(lambda: send(sdk.publish(41, 40, no2=42, **attributes)))
+    assert [(one.topic, one.payload, one.qos) for one in fleet.got(0)] == [(topic, b'{"no2":42}', 1)] * 40
+    assert calls <= 40 * 12
 
 
 def test_a_message_to_a_persistent_session_costs_one_disk_sync_and_a_tick_saves_the_last_acknowledgement():

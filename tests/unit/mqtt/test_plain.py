@@ -1,5 +1,6 @@
 """Tests that the fast paths for simple readings agree with the general paths, also in recoveries and view changes."""
 
+import math
 import random
 
 import msgspec
@@ -15,13 +16,16 @@ from cluster.mqtt.plain_reading import PlainReader
 from cluster.mqtt.publishing import MqttPublishing, publication_of
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.wire.columns import UINT32, UINT64, pack
-from cluster.wire.content import payload_attributes
+from cluster.wire.content import CONTENT, CONTINUED, payload_attributes
 from cluster.wire.frames import Acknowledged, Notify, Publish, Unpublish
+from cluster.wire.results import SHARED_ATTRIBUTE
+from cluster.wire.split import PART, READINGS
 from tests.support.cluster.crashes import crash_peer
 from tests.support.mqtt.many_devices import Fleet
 from tests.support.mqtt.steps import connected, tick_all, welcome
 
 TOPICS = ["a", "a/b", "a/ñ", "a/b/c", "a/x/y/c", "ab", " a", "$own/x", "$SYS/broker/x", "a/" + "x" * 254]
+VALUES = [None, True, False, 0, -(2**63), 2**64 - 1, 21.5, 1.0, -0.0, 1e300, 5e-324, math.nan, math.inf, "", 'ñ"\0😀']
 
 
 @pytest.mark.full(after=1)
@@ -58,24 +62,39 @@ def test_a_plain_packet_is_read_like_any_other(version, settings):
     assert taken > 300
 
 
-def notify(rng, sizes):
+def mqtt_message(rng, size):
+    content = payload_attributes(
+        rng.choice([b"x"] * 9 + [b"\xff"]) * size,
+        rng.choice([0, 0, 0, 1, 2]),
+        rng.random() < 0.3,
+        rng.choice([65_536] * 9 + [100]),
+    )
+    return content | {"n": 2, "topic": rng.choice([*TOPICS, *["a/b"] * 10, "a/#", "a/\n", "", 7])}
+
+
+def sdk_publication(rng, size):
+    """Return attributes of all kinds in any order, sometimes with a reserved name or a value that is none."""
+    attributes = [("text", "x" * max(size - 20, 0)), (rng.choice(["n", "ñ", 'a"\\', "\n"]), rng.choice(VALUES))]
+    if rng.random() < 0.8:
+        attributes.append(("topic", rng.choice([*TOPICS, *["a/b"] * 10, "a/#", "a/\n", "", 7, None])))
+    if rng.random() < 0.1:
+        odd = [(CONTENT, None), (CONTENT, "?"), (CONTINUED, "x"), (PART, 2), (PART, "x"), (READINGS, '{"n": 2}')]
+        attributes.append(rng.choice([*odd, (SHARED_ATTRIBUTE, "x"), ("list", [1]), ("bytes", b"x")]))
+    rng.shuffle(attributes)
+    return dict(attributes)
+
+
+def any_publication(rng, size):
+    return rng.choice([mqtt_message, sdk_publication])(rng, size)
+
+
+def notify(rng, sizes, publication):
     """Build notifications with these payload sizes. The last of the subscriptions they refer to is not open."""
-    publications = [
-        msgspec.msgpack.encode(
-            payload_attributes(
-                rng.choice([b"x"] * 9 + [b"\xff"]) * size,
-                rng.choice([0, 0, 0, 1, 2]),
-                rng.random() < 0.3,
-                rng.choice([65_536] * 9 + [100]),
-            )
-            | {"n": 2, "topic": rng.choice([*TOPICS, *["a/b"] * 10, "a/#", "a/\n", "", 7])}
-        )
-        for size in sizes
-    ]
+    publications = [msgspec.msgpack.encode(publication(rng, size)) for size in sizes]
     hits = [rng.sample(range(0, 14, 2), rng.choice([1, 1, 1, 2])) for _ in sizes]
     return Notify(
-        [(rng.choice(["a", "other"]), 1, 1)],
-        bytes(4 * len(sizes)),
+        [(name, 1, 1) for name in ("a", "other", "user/+ñ%", "")],
+        pack(UINT32, [rng.randrange(4) for _ in sizes]),
         pack(UINT64, range(len(sizes))),
         pack(UINT32, map(len, publications)),
         pack(UINT32, map(len, hits)),
@@ -86,7 +105,8 @@ def notify(rng, sizes):
 
 @pytest.mark.full(after=1)
 @pytest.mark.parametrize(("version", "limit"), [(4, None), (5, None), (5, 129), (5, 131), (5, 16_380)])
-def test_a_plain_packet_is_written_like_any_other(version, limit, monkeypatch):
+@pytest.mark.parametrize("publication", [any_publication, mqtt_message, sdk_publication])
+def test_a_plain_packet_is_written_like_any_other(publication, version, limit, monkeypatch):
     def written():
         rng = random.Random(1)
         connection = connected(
@@ -99,7 +119,7 @@ def test_a_plain_packet_is_written_like_any_other(version, limit, monkeypatch):
             connection.received(encode(SubscribePacket(1, (request,), identifier), version), 1)
         for size in [0, 1, *range(100, 130), *range(16_355, 16_385)]:
             for count in (1, 2, 12):
-                connection.handle_frame(notify(rng, [size] * count))
+                connection.handle_frame(notify(rng, [size] * count, publication))
                 yield connection.take()
 
     plain = list(written())
