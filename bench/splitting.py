@@ -2,9 +2,10 @@
 
     uv run python -m bench.splitting --json
 
-The cluster starts in one process, with the default settings except for a shorter `processes.merge_after_s`. The load
-rises in steps from 100 publications a second to saturation, stays there until the cluster has split, and falls in the
-same steps. It then stays at 100 a second until the cluster has merged, and for --hold seconds after that.
+The cluster starts in one process, with a shorter `processes.merge_after_s`, and without automatic rebalancing, so that
+it adds no workers instead. The load rises in steps from 100 publications a second to saturation, stays there until the
+cluster has split, and falls in the same steps. It then stays at 100 a second until the cluster has merged, and for
+--hold seconds after that.
 
     operations      each split or merge, with its duration and the longest gap between deliveries during it
     longest_gap_ms  the longest time in which a notification was due and none arrived, over the whole run
@@ -37,7 +38,7 @@ from bench.overload.command import DRAIN_S, WRONG, acknowledgements
 from bench.overload.load import Phase
 from bench.recovery.command import material
 from bench.recovery.report import Seen, count
-from cluster.config import ClientPort, Config, Metrics, MqttSettings, ProcessSettings
+from cluster.config import ClientPort, Config, Metrics, MqttSettings, ProcessSettings, RebalancingSettings
 from cluster.messages.documents import OperationStatus
 
 if TYPE_CHECKING:
@@ -94,6 +95,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         metrics=Metrics(port=0),
         timing=load.PATIENT,
         processes=ProcessSettings(busy_cores=options.busy_cores, merge_after_s=options.merge_after),
+        rebalancing=RebalancingSettings(automatic=False),
     )
     workers = Workers()
     async with launch(config) as broker:
