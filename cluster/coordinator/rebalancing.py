@@ -136,6 +136,12 @@ def needs_relief(measured: Mapping[int, LoadMeasured], busy: Mapping[int, float]
     return max(busy.values()) >= QUIET or any(not count or abs(count - mean) > 4 * mean**0.5 for count in sessions)
 
 
+def has_spare_subscribers(measured: Mapping[int, LoadMeasured], slot: int) -> bool:
+    """Return whether a slot's subscribers have far more than the mean load, and about that without the busiest one."""
+    own, mean = measured[slot], fmean(one.subscribers for one in measured.values())
+    return own.subscribers > LOPSIDED * mean and own.subscribers - own.hottest >= mean / EVEN
+
+
 def hot_slots(measured: Mapping[int, LoadMeasured]) -> list[int]:
     """Return the slots that one client or the fixed ones overload, and that would gain little from any move."""
     mean = fmean(one.load for one in measured.values())
@@ -421,8 +427,8 @@ class Rebalancing:
         if not self._is_running:  # only a plan was requested
             self._abandon_round()
             return
-        if self._reconnects and None not in self._requests.values() and not self._is_worth_reconnects():
-            self._end_run("even")
+        if self._reconnects and None not in self._requests.values() and (excuse := self._why_not_disconnect()):
+            self._end_run("uneven", summary=excuse)
             return
         if self._was_undone():
             reason = "the moves had no effect; they timed out, or the clients have reconnected to where they were"
@@ -440,12 +446,17 @@ class Rebalancing:
         self._last_plan = {slots: (self._sessions(slots), change) for slots, change in net.items()}
         self._schedule(ANNOUNCE_MS if self._reconnects and len(self._machines()) > 1 else 0, self._shed)
 
-    def _is_worth_reconnects(self) -> bool:
-        """Return whether the imbalance justifies disconnecting clients, whose messages then wait for seconds."""
+    def _why_not_disconnect(self) -> str:
+        """Return why the imbalance does not justify reconnects, which delay messages for seconds, or ""."""
         busy = self._utilisations()
         if self._demand.saturation == DRAINING and min(busy.values()) >= max(QUIET, fmean(busy.values()) / 2):
-            return False  # the measurement shows where backlog is left, and not the lasting load
-        return needs_relief(self._measured, busy) and (self._is_lopsided or max(busy.values()) >= LOADED)
+            # The publishers' load shows where backlog is left, and not the lasting load. But all of them feed the
+            # subscribers, and wait for the slowest.
+            is_lasting = any(has_spare_subscribers(self._measured, donor) for donor in self._chosen)
+            return "" if is_lasting else "no more are disconnected while a backlog drains"
+        if needs_relief(self._measured, busy) and (self._is_lopsided or max(busy.values()) >= LOADED):
+            return ""
+        return "the remaining difference is not worth a reconnect"
 
     def _drop_refused(self) -> str:
         """Cancel the moves to each taker whose budgets have no space for the next batches. Return a reason, or ""."""
@@ -497,13 +508,14 @@ class Rebalancing:
         self._last_plan, self._was_uneven = {}, True
         self._end_run("uneven", reason)
 
-    def _end_run(self, state: str, reason: str = "") -> None:
+    def _end_run(self, state: str, reason: str = "", *, summary: str = "") -> None:
+        """End the run. A `reason` is a problem that the operator should know of, and a `summary` is routine."""
         expected = self._last_plan  # kept, because the clients may return only after the load has looked even
         self._abandon_round()
         result = self._document(state, reason)
         self._requests = {request: known or result for request, known in self._requests.items()}
         if self._moved:
-            line = f"rebalancing moved {plural(self._moved, 'client')}; the load is {state}"
+            line = f"rebalancing moved {plural(self._moved, 'client')}; {summary or f'the load is {state}'}"
             self._shared.out.append(Log(line, is_routine=True))
         if reason and not self._was_uneven:
             self._shared.out.append(Log(f"the load stays uneven: {reason}"))

@@ -30,6 +30,8 @@ class LoadMeasured(Message, frozen=True, array_like=True, tag=191, gc=False):
     """The load of the busiest session that publishes more messages than it receives."""
     divided: float = 0
     """The load of the parts of divided conditions."""
+    subscribers: float = 0
+    """The load of the other sessions that receive at least as many messages as they publish."""
 
 
 class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -38,7 +40,7 @@ class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
     taker: int  # the slot of the connection point that receives the sessions
     load: float
     single: float
-    """The largest load of one session that may move instead, if there are too few smaller ones."""
+    """The largest load of one session that may move although it exceeds the share."""
 
 
 class ChooseClients(Message, frozen=True, array_like=True, tag=192, gc=False):

@@ -3,6 +3,7 @@
 Start with `handover.py`, which has the protocol for every kind of state.
 
     shedding           measures the load of the sessions, and chooses which to give away
+    cross_section      takes the same fraction of each kind of session
     client_moves       decides whether a client can move, and begins its handover
     client_departure   asks SDK clients to move, and reports to the coordinator when none is left
     handover           the sequence of a move at the donor

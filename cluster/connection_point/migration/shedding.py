@@ -4,21 +4,22 @@ The work is done only when the coordinator asks (`coordinator/rebalancing.py`), 
 request is a generator that advances once per tick, so that many sessions cause no stall. A new request replaces it.
 *Load* is estimated CPU microseconds per second. A *share* is the load to give to one connection point, its *taker*.
 
-Sessions that a move disrupts least are chosen first, and subscribers after publishers, because their pause delays the
-messages of many. They leave in that order, except that the chosen subscribers leave an overloaded donor first. Among
-equals, a cross-section moves: the same fraction of busy and quiet ones. Taking only the busiest would need fewer moves,
-but would sort the clients by kind, so that every error in the costs became an imbalance. It would also mistake a device
-that reports once a minute, and just has, for a busy one.
+Each taker gets its part of each kind of client, and the donor keeps its own (`cross_section.py`). Sessions whose move
+costs much more than it gains are *reserves*, which are chosen only if the others cannot fill a share.
+
+The chosen sessions that a move disrupts least leave first, and subscribers after publishers, because their pause delays
+the messages of many. But subscribers leave an overloaded donor first.
 """
 
 import math
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Collection, Generator, Iterator
 from itertools import islice, takewhile
 
 import numpy as np
 
-from cluster.connection_point.migration.client_moves import ClientMoves
+from cluster.connection_point.migration.client_moves import UNNOTICED, ClientMoves
+from cluster.connection_point.migration.cross_section import Candidate, Role, cross_section, load_of
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
@@ -36,17 +37,21 @@ CONNECTED_US, OFFLINE_US = 2, 0.4
 """The load of a session without traffic."""
 PER_TICK = 1000  # sessions examined per tick
 BATCH_SUBSCRIPTIONS = 1000
-"""A taker's part of a batch ends at this many subscriptions, because the taker must register them all at once."""
+"""A taker's part of a batch ends at this many subscriptions, because the taker must register them all at once.
+
+A session with more is a reserve: every matcher would have to index its filters again, and hold them twice meanwhile.
+"""
 LONG_QUEUE = 10_000
-"""A session with more queued notifications is chosen late, because its queue has to be copied."""
+"""A session with more queued notifications is a reserve, because its queue has to be copied."""
 QUIET = 0.1
-"""A client below this fraction of the median of its kind reconnects last, as that delays alarms for little gain."""
+"""A client below this fraction of the median publisher's or subscriber's load is a reserve if it has to reconnect.
+
+A reconnect would delay its alarms for little gain.
+"""
 WAIT_LIMIT_MS = 1000
 """How long a batch waits for the SDK clients that move by themselves."""
-SLACK = 0.05
-"""The fraction by which the chosen load may miss a share."""
-ROUNDING = 0.15
-"""The fraction by which a share may grow because the previous one could not be filled exactly."""
+TOLERATED = 0.15
+"""The fraction by which a share may fall short, or the donor's load be too high, so that the reserves can stay."""
 
 
 class Shedding:
@@ -90,7 +95,8 @@ class Shedding:
         self._out.append(Send(COORDINATOR_PEER, message))
 
     def _measure(self, request: MeasureLoad) -> Iterator[None]:
-        sessions = list(self._sessions.values())
+        # A session that is on its way here still counts at its donor.
+        sessions = [session for session in self._sessions.values() if session.arrival is None]
         self._keys, self._chosen = [], {}
         loads, variances, is_fixed, is_publisher, is_part, has_received = np.zeros((6, len(sessions)))
         for first in range(0, len(sessions), PER_TICK):
@@ -110,62 +116,64 @@ class Shedding:
         hottest, noise = float(loads.max(initial=0)), math.sqrt(variances.sum())
         fixed, publisher = float((loads * is_fixed).sum()), float((loads * is_publisher).max(initial=0))
         total, divided = float(loads.sum()), float((loads * is_part).sum())
-        self._reply(LoadMeasured(request.number, len(loads), total, hottest, noise, fixed, publisher, divided))
+        subscribers = float((loads * has_received * (1 - is_publisher) * (1 - is_part)).sum())
+        self._reply(
+            LoadMeasured(request.number, len(loads), total, hottest, noise, fixed, publisher, divided, subscribers)
+        )
 
     def _choose(self, request: ChooseClients) -> Iterator[None]:
-        order, reconnects = np.argsort(-self._loads, kind="stable"), 0
         # An overload slows the busy devices to the rate of the quiet ones. But those have no backlog.
         backlogged = set[int]().union(*self._unread_seen)
         self._backlogged = backlogged if 2 * len(backlogged) > len(self._sessions) else set()
-        left_over = 0.0  # what the previous share has missed by rounding. The donor would otherwise keep all of that
+        loads = self._loads.tolist()
+        left = {self._keys[index]: loads[index] for index in np.argsort(-self._loads, kind="stable").tolist()}
+        kept, reconnects = max(sum(loads) - sum(share.load for share in request.shares), 0), 0
         for index, share in enumerate(request.shares):
             with_rules = share.taker not in request.without_rules
-            chosen = yield from self._choose_for(request.shares[index:], left_over, order.tolist(), with_rules)
-            left_over = min(max(share.load + left_over - self._loads[list(chosen)].sum(), 0), ROUNDING * share.load)
-            if chosen:
-                keys = [self._keys[index] for index in chosen]
-                # The devices that return would flood the donor's subscribers with their backlog, and delay its alarms.
-                if self._backlogged:
-                    keys.sort(key=self._is_publisher)
-                self._chosen[share.taker] = deque(keys)
-                reconnects += sum(map(bool, chosen.values()))  # every disruption but UNNOTICED (0) is a reconnect
-                if any(chosen.values()):  # a load balancer needs time to notice
-                    self._moves.announce(share.taker, [])
-                order = order[~np.isin(order, list(chosen))]
+            usual, reserves = yield from self._candidates(left, share, with_rules=with_rules)
+            # A share is a fraction of what is left, so that the donor does not keep the rounding of all shares.
+            fraction = share.load / (kept + sum(one.load for one in request.shares[index:]))
+            chosen = _fill(fraction, sum(left.values()), kept, usual, reserves)
+            for one in chosen:
+                del left[one.key]
+            reconnects += self._queue(chosen, share.taker)
+            if len(left) > 5 * PER_TICK:
+                yield
         self._reply(ClientsChosen(request.number, self._chosen_counts(), reconnects))
 
-    def _choose_for(
-        self, shares: list[Share], extra: float, order: list[int], with_rules: bool
-    ) -> Generator[None, None, dict[int, int]]:
-        """Choose the sessions for the first share. Return the disruption of each, by its index in the measurement."""
-        share = shares[0]
-        movable: defaultdict[tuple[int, bool, bool, bool], list[int]] = defaultdict(list)  # in the order of the keys
-        loads, missing = self._loads.tolist(), share.load + extra
-        for count, index in enumerate(order, 1):
-            if (disruption := self._disruption(self._keys[index], share.taker)) is not None:
-                session = self._sessions[self._keys[index] & SESSION_MASK]
+    def _candidates(
+        self, loads: dict[int, float], share: Share, *, with_rules: bool
+    ) -> Generator[None, None, tuple[list[Candidate], list[Candidate]]]:
+        """Return the sessions that may be part of a share: the usual ones, and the reserves. `loads` is by key."""
+        usual, reserves = list[Candidate](), list[Candidate]()
+        for count, (key, load) in enumerate(loads.items(), 1):
+            if load <= max(share.load, share.single) and (disruption := self._disruption(key, share.taker)) is not None:
+                session = self._sessions[key & SESSION_MASK]
                 if with_rules or not session.rule_subscriptions:
-                    has_received = _has_received(session)
-                    is_idle = bool(self._backlogged) and not has_received and session.connection not in self._backlogged
-                    is_quiet = disruption > 0 and (loads[index] < self._quiet_loads[has_received] or is_idle)
-                    movable[disruption, is_quiet, session.queue.queued > LONG_QUEUE, has_received].append(index)
+                    role = Role(_has_received(session), session.publications.is_mqtt, session.is_condition)
+                    candidate = Candidate(key, load, role, disruption)
+                    (reserves if self._is_reserve(session, candidate) else usual).append(candidate)
             if count % PER_TICK == 0:
                 yield
-        chosen: dict[int, int] = {}
-        single: dict[int, int] = {}  # the fallback: one session with more load than the share
-        for (disruption, *_), indexes in sorted(movable.items()):
-            # Each taker gets its part of each kind. Otherwise, the last ones would get all the subscribers.
-            fraction = share.load / sum(one.load for one in shares) if len(indexes) > 2 * len(shares) else 1
-            taken = _cross_section(indexes, loads, min(missing, fraction * sum(loads[index] for index in indexes)))
-            if (load := sum(loads[index] for index in taken)) > 2 * SLACK * fraction * share.load:  # else not worth it
-                chosen |= dict.fromkeys(taken, disruption)
-                missing -= load
-            elif not single:
-                larger = [index for index in indexes if share.load < loads[index] <= share.single]
-                single = dict.fromkeys(larger[-1:], disruption)  # the lightest of them, if any
-            if len(indexes) > 5 * PER_TICK:
-                yield
-        return chosen or single
+        return usual, reserves
+
+    def _is_reserve(self, session: Session, candidate: Candidate) -> bool:
+        if session.queue.queued > LONG_QUEUE or len(session.subscriptions.held) > BATCH_SUBSCRIPTIONS:
+            return True
+        is_subscriber = candidate.role.is_subscriber
+        is_idle = bool(self._backlogged) and not is_subscriber and session.connection not in self._backlogged
+        return candidate.disruption != UNNOTICED and (is_idle or candidate.load < self._quiet_loads[is_subscriber])
+
+    def _queue(self, chosen: list[Candidate], taker: int) -> int:
+        """Queue the sessions for a taker in the order in which they leave. Return how many will have to reconnect."""
+        chosen.sort(key=lambda one: (one.disruption, one.role.is_subscriber))
+        # The devices that return would flood the donor's subscribers with their backlog, and delay its alarms.
+        if self._backlogged:
+            chosen.sort(key=lambda one: not one.role.is_subscriber)
+        self._chosen.setdefault(taker, deque()).extend(one.key for one in chosen)
+        if reconnects := sum(one.disruption != UNNOTICED for one in chosen):
+            self._moves.announce(taker, [])  # a load balancer needs time to notice
+        return reconnects
 
     def _session(self, key: int) -> Session | None:
         session = self._sessions.get(key & SESSION_MASK)
@@ -220,23 +228,17 @@ class Shedding:
         return {taker: len(keys) for taker, keys in self._chosen.items() if keys}
 
 
-def _cross_section(indexes: list[int], loads: list[float], wanted: float) -> list[int]:
-    """Return evenly spaced ones of `indexes`, which descend by load, with about the wanted load in total.
-
-    Each session adds the wanted fraction of its load to `owed`, and is taken if that covers half of its own load.
-    For example, to get 7 from the loads 4, 4, 2, 2, 1, 1, it takes the first 4, the first 2 and the first 1.
-    """
-    slack, taken = SLACK * wanted, []
-    fitting = [index for index in indexes if loads[index] <= wanted + slack]
-    total, owed = sum(loads[index] for index in fitting), 0.0
-    fraction = wanted / max(total, 1)
-    for index in fitting:
-        load = loads[index]
-        owed += fraction * load  # the lighter sessions that follow make up for the rounding
-        if load / 2 <= owed and load <= wanted + slack:
-            taken.append(index)
-            owed, wanted = owed - load, wanted - load
-    return taken
+def _fill(
+    fraction: float, total: float, kept: float, usual: list[Candidate], reserves: list[Candidate]
+) -> list[Candidate]:
+    """Return the sessions that make up a fraction of the `total` load, of which the donor is to keep `kept`."""
+    available = load_of(usual)
+    if total - available <= TOLERATED * kept:  # making up for the sessions that stay would only spoil the mix
+        return cross_section(usual, fraction * available)
+    wanted = fraction * total
+    if available >= (1 - TOLERATED) * wanted:
+        return cross_section(usual, wanted)
+    return usual + cross_section(reserves, wanted - available)
 
 
 def _has_received(session: Session) -> bool:

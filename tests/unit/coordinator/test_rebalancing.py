@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import random
 from types import SimpleNamespace
 
 import msgspec
@@ -30,6 +31,7 @@ from cluster.messages import (
     Tick,
 )
 from cluster.messages.rebalancing import MeasureLoad, RebalancingMessage, ShedClients
+from cluster.metrics.load import DRAINING
 from cluster.testing import LocalCluster
 from tests.support.cluster.barriers import keep_barriers_coming
 from tests.support.cluster.coordinator import Control
@@ -79,7 +81,7 @@ class Model(Control):
     def __init__(self, size=2, capacity=1e9, hosts=10 * "a", **settings):
         self.hosts = hosts
         self.points = [Point(self, slot) for slot in range(10)]
-        self.rates, self.disruptions, self.moved = [], [], []
+        self.rates, self.disruptions, self.moved, self.subscribers = [], [], [], set()
         self.capacity, self.has_affinity, self._ids = capacity, False, itertools.count()
         super().__init__(Config(layers=Layers(connection_points=size), rebalancing=RebalancingSettings(**settings)))
         self.serve()
@@ -94,6 +96,11 @@ class Model(Control):
         for key in keys:
             session = self.points[slot].table.sessions[key] = Session(key, f"d{key}", key, 1, None, NO_OUTBOX)
             session.publications.is_mqtt = is_mqtt
+        return keys
+
+    def add_subscribers(self, *arguments, **options):
+        keys = self.add(*arguments, **options)
+        self.subscribers.update(keys)
         return keys
 
     def _answers(self, peer, message):
@@ -115,7 +122,11 @@ class Model(Control):
     def _work(self, peer, point):
         busy = point.demand / self.capacity
         for key, session in point.table.sessions.items() if busy else ():
-            session.traffic.published += self.rates[key] * STEP_MS / 1000 / max(busy, 1)
+            messages = self.rates[key] * STEP_MS / 1000 / max(busy, 1)
+            if key in self.subscribers:
+                session.traffic.durable_sent += messages
+            else:
+                session.traffic.published += messages
         point.useful_us += round(1000 * STEP_MS * min(busy, 1))
         self.say(peer, Report(self.now_ms, {"useful_us": point.useful_us}, {}, [], None))
         point.shedding.tick()
@@ -137,6 +148,9 @@ class Model(Control):
 
     def counts(self):
         return [len(one.table.sessions) for one in self.points if one.table.sessions]
+
+    def counts_of(self, keys):
+        return [len(one.table.sessions.keys() & keys) for one in self.points if one.table.sessions]
 
 
 @pytest.fixture
@@ -543,8 +557,8 @@ def test_each_taker_gets_its_part_of_the_subscribers_and_gets_them_last():
         model.points[0].table.sessions[key].traffic.durable_sent = 1
     model.command("scale", connection_points=4)
     model.run(30)
-    assert sorted(len(one.table.sessions.keys() & subscribers) for one in model.points[1:4]) == [2, 2, 3]
-    assert set(model.moved[:700]).isdisjoint(subscribers)
+    assert sorted(len(one.table.sessions.keys() & subscribers) for one in model.points[:4]) == [4, 4, 4, 4]
+    assert set(model.moved[:-12]).isdisjoint(subscribers)
     assert of_alarms not in model.moved
 
 
@@ -576,3 +590,91 @@ def test_in_an_overload_the_devices_without_a_backlog_stay():
     model.run(30)
     assert len(model.moved) == 100
     assert set(model.moved).isdisjoint(keys[:20])
+
+
+def add_filter_clients(model, rate):
+    keys = model.add_subscribers(4, rate, is_mqtt=False)
+    for key, count in zip(keys, (5000, 5000, 10_000, 25_000), strict=True):
+        model.points[0].table.sessions[key].subscriptions = SimpleNamespace(held=range(count))
+    return keys
+
+
+@pytest.mark.usefixtures("_watched")
+@pytest.mark.parametrize(
+    ("count", "disruption", "is_mqtt", "fewest", "most"),
+    [(100, UNNOTICED, False, 12, 13), (2000, RESUMES, True, 247, 253)],
+    ids=["gateways", "devices"],
+)
+def test_each_of_eight_workers_gets_its_part_of_each_kind(count, disruption, is_mqtt, fewest, most):
+    model, rng = Model(1), random.Random(1)
+    publishers = model.add(count, 7000 / count, disruption=disruption, is_mqtt=is_mqtt)
+    subscribers = model.add_subscribers(16, 7000 / 16, disruption=RESUMES)
+    staying = {*model.add(20, 0.1, disruption=RESUMES), *add_filter_clients(model, 20)}
+    model.rates = [rate * rng.uniform(0.9, 1.1) for rate in model.rates]
+    model.command("scale", connection_points=8)
+    model.run(8)
+    assert model.counts_of(subscribers) == 8 * [2]
+    assert fewest <= min(model.counts_of(publishers)) <= max(model.counts_of(publishers)) <= most
+    assert staying.isdisjoint(model.moved)
+
+
+@pytest.mark.usefixtures("_watched")
+@pytest.mark.parametrize("count", [9, 12, 19, 20])
+def test_the_donor_is_not_left_with_the_rounding_of_all_shares(count):
+    model = Model(1)
+    model.add(count, 100)
+    model.command("scale", connection_points=8)
+    model.run(4)
+    assert (len(model.counts()), max(model.counts()) - min(model.counts())) == (8, 1)
+
+
+def test_publishers_make_up_for_subscribers_that_cannot_be_divided_evenly():
+    model = Model()
+    subscribers, publishers = model.add_subscribers(3, 200), model.add(30, 10)
+    assert model.rebalance()["state"] == "even"
+    assert sorted(zip(model.counts_of(subscribers), model.counts_of(publishers), strict=True)) == [(1, 20), (2, 10)]
+
+
+def test_clients_with_very_many_subscriptions_move_if_nothing_else_evens_out_the_load():
+    model = Model()
+    keys = add_filter_clients(model, 1000)
+    model.rebalance()
+    assert model.counts_of(keys) == [2, 2]
+
+
+def test_a_client_that_is_moving_counts_only_at_its_donor():
+    model = Model()
+    model.add(4)
+    *_, arriving = model.add(5, slot=1)
+    model.points[1].table.sessions[arriving].arrival = SimpleNamespace()
+    assert [one["clients"] for one in model.rebalance()["connection_points"]] == [4, 4]
+
+
+def draining(monkeypatch):
+    """Return a model of four busy workers that have just been added, and drain a backlog."""
+    model = Model(4, capacity=1000)
+    monkeypatch.setattr(model.machine._demand, "tick", lambda: None)
+    model.machine._demand.saturation = DRAINING
+    return model
+
+
+def test_a_worker_with_twice_the_subscribers_is_relieved_while_a_backlog_drains(monkeypatch):
+    model = draining(monkeypatch)
+    for slot, count in enumerate((4, 2, 1, 1)):
+        model.add_subscribers(count, 200, slot, RESUMES)
+        model.add(10, 20, slot, RESUMES)
+    model.run(30)
+    assert model.counts_of(model.subscribers) == [2, 2, 2, 2]
+
+
+def test_devices_do_not_reconnect_because_they_have_more_backlog_left(monkeypatch):
+    model = draining(monkeypatch)
+    for slot in range(4):
+        model.add_subscribers(2, 100, slot, RESUMES)
+        model.add(10, 40 if slot else 75, slot, RESUMES)
+    model.machine._rebalancing._moved = 36  # in the first round
+    model.run(30)
+    assert not model.moved
+    assert [one.text for one in model.said if isinstance(one, Log)] == [
+        "rebalancing moved 36 clients; no more are disconnected while a backlog drains"
+    ]

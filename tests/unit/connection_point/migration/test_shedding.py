@@ -20,13 +20,13 @@ def chosen_for(site, fraction, traffic=lambda: None):
     return sorted(parts.table.sessions[key & SESSION_MASK].client_id for key in parts.shedding._chosen[1])
 
 
-def test_subscribers_move_after_publishers():
+def test_the_same_part_of_the_subscribers_and_of_the_publishers_moves():
     site = Site()
     for number in range(4):
         site.device(f"subscriber-{number}", "t", **PERSISTENT)
         device = site.device(f"publisher-{number}", **PERSISTENT)
     device.say(PublishPacket("t", b"1", 0))
-    assert chosen_for(site, 0.5) == [f"publisher-{number}" for number in range(4)]
+    assert chosen_for(site, 0.5) == ["publisher-1", "publisher-3", "subscriber-1", "subscriber-3"]
 
 
 def test_quiet_devices_among_busy_ones_do_not_reconnect():
