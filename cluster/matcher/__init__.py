@@ -4,6 +4,7 @@ machine              the state machine: matches batches, applies subscription ch
 subscription_table   the matcher's subscriptions by key group, in their original encoding
 divided              matches all parts of a divided condition or worker group as one subscription
 transfer             copies key groups between matchers
+pace                 how much time the copy and the removal of leftovers get
 leftovers            subscriptions that the matcher no longer owns but has yet to remove
 recent_attributes    samples attribute names and types, to warn about filters that cannot match
 """

@@ -16,8 +16,7 @@ in the batch's epoch and copy. Hits are filtered by owner only while the index h
     Abort       schedule the removal of received groups                             -> Settled
 
 Subscriptions awaiting removal (`leftovers.py`) produce no hits and are not copied, and a newer change or copy replaces
-them. They are removed on ticks between view changes. If their key group returns, they are removed at once, before
-Ready.
+them. They are removed in background steps (`pace.py`). If their key group returns, Ready waits for their removal.
 
 After Recover, batches and changes from earlier epochs are ignored. Subscriptions become leftovers if the matcher does
 not hold their key group, or if their connection point died and its successor does not reopen them.
@@ -33,6 +32,7 @@ from cluster.helpers import fast_paths
 from cluster.index import BatchLimits, DecodedBatch, Index, ReusableBuffer, answer
 from cluster.matcher.divided import DividedSubscriptions
 from cluster.matcher.leftovers import Leftovers
+from cluster.matcher.pace import BackgroundPace
 from cluster.matcher.recent_attributes import RecentAttributes
 from cluster.matcher.subscription_table import SubscriptionTable
 from cluster.matcher.transfer import GroupTransfer
@@ -42,7 +42,6 @@ from cluster.messages import (
     EXIT_POINT,
     MATCHER,
     Abort,
-    Again,
     Applied,
     ApplyChanges,
     AskSeen,
@@ -55,7 +54,6 @@ from cluster.messages import (
     GroupCopy,
     GroupMember,
     GroupsEnd,
-    GroupsTaken,
     Install,
     Instruction,
     Mark,
@@ -86,16 +84,10 @@ if TYPE_CHECKING:
     from cluster.index import Hits
     from cluster.index.answers import Columns
 
-SWEEP_ENTRIES = 100  # urgent leftovers removed per step
-SWEEP_US = 9
-"""The approximate time, in microseconds, to remove one subscription from the index."""
-SWEEP_BYTES = 300
-"""The filter size, in bytes, that costs as much to remove from the index as one extra subscription."""
-TICK_ENTRIES = 200
-"""The number of stale subscriptions to remove from the index per clock tick.
-
-That is 4,000 per second, or about 3 % of a core.
-"""
+SWEEP_US = 5
+"""The approximate time, in microseconds, to remove a subscription with a small filter from the index."""
+SWEEP_BYTES_PER_US = 50
+"""The number of bytes of a filter that add a microsecond to its removal."""
 
 
 class Matcher:
@@ -120,6 +112,7 @@ class Matcher:
         self._unswitched: set[int] = set()  # access points that have not yet switched to the next view
         self._removed: dict[int, int] = {}  # subscription -> id of the change that removed it during a view change
         self._leftovers = Leftovers()
+        self._pace = BackgroundPace()
         self._recovered = 0  # epoch of the last Recover; earlier messages are discarded
         self._measured_version: tuple[int, ...] = ()  # of the index, when `_index_bytes` was measured
         self._index_bytes = 0
@@ -132,20 +125,14 @@ class Matcher:
         if type(event) is Received and type(batch := event.message) is Batch:  # hot, and class patterns are slow
             return self._match(event.peer, batch) if batch.epoch >= self._recovered else []
         if type(event) is RoundEnded:
-            if event.rested and (self._transfer is not None or self._leftovers.urgent):
+            if event.rested and (self._transfer is not None or self._leftovers):
                 self._step(event.now_us)
         elif type(event) is Received:
             self._received(event.peer, event.message)
         elif type(event) is Tick:
             self.recent_attributes.tick()
-            if self._transfer is None and not self._leftovers.urgent:
-                self._sweep(TICK_ENTRIES)
         out, self._out = self._out, []
         return out
-
-    def needs_ticks(self) -> bool:
-        """Return whether stale subscriptions remain, of which each Tick removes a few."""
-        return bool(self._leftovers)
 
     def gauges(self) -> dict[str, int]:
         # Measuring the index takes longer than the rest of a heartbeat, so it is repeated only after a change.
@@ -166,8 +153,9 @@ class Matcher:
             case Install():
                 self._view = view_of(message)
             case Prepare():
+                self._pace.is_urgent = message.is_urgent
                 self._prepare(view_of(message))
-            # The next five messages come from other slices, and can outlive their view change if it was aborted or a
+            # The next four messages come from other slices, and can outlive their view change if it was aborted or a
             # recovery replaced it. They are then ignored.
             case Mark(epoch):
                 if transfer is not None and transfer.after.epoch == epoch:
@@ -178,9 +166,6 @@ class Matcher:
             case GroupsEnd(epoch):
                 if transfer is not None and transfer.after.epoch == epoch:
                     transfer.ended(peer.slot, message)
-            case GroupsTaken(epoch, entries):
-                if transfer is not None and transfer.after.epoch == epoch:
-                    transfer.taken(peer.slot, entries)
             case Switch(epoch, ends):
                 if transfer is not None and transfer.after.epoch == epoch:
                     self._switched(peer.slot, ends)
@@ -274,25 +259,24 @@ class Matcher:
         self._prioritise_leftovers()
 
     def _step(self, now_us: int) -> None:
-        more = False
-        swept_us = SWEEP_US * self._sweep(SWEEP_ENTRIES) if self._leftovers.urgent else 0
-        if self._transfer is not None:
-            instructions, more = self._transfer.step(swept_us, now_us)
-            self._out += instructions
-        if more or self._leftovers.urgent:
-            self._out.append(Again(rest=True))
+        """Do one step of background work. What a view change waits for comes first."""
+        transfer, budget_us = self._transfer, self._pace.budget_us(now_us)
+        if transfer is None:
+            self._sweep(budget_us)
+        elif self._leftovers.urgent:  # Ready waits for both
+            self._sweep(half_us := (budget_us + 1) // 2)
+            transfer.step(half_us, self._out)
+        else:
+            self._sweep(transfer.step(budget_us, self._out))
+        if self._leftovers or (transfer is not None and transfer.has_work):
+            self._out.append(self._pace.pause(now_us, () if transfer is None else transfer.receivers))
 
-    def _sweep(self, most: int) -> int:
-        """Remove about `most` subscriptions that this matcher no longer owns, and return how many were removed.
-
-        A large subscription counts as several entries: see SWEEP_BYTES.
-        """
-        entries = 0
-        while entries < most and self._leftovers:
+    def _sweep(self, budget_us: int) -> None:
+        """Remove leftovers for about this long."""
+        while budget_us > 0 and self._leftovers:
             before = self.table.form_bytes
             self._take_out(*self._leftovers.pop())
-            entries += 1 + (before - self.table.form_bytes) // SWEEP_BYTES
-        return entries
+            budget_us -= SWEEP_US + (before - self.table.form_bytes) // SWEEP_BYTES_PER_US
 
     def _prioritise_leftovers(self) -> None:
         """Prioritise the cleanup of stale subscriptions in key groups that are assigned to this matcher again.
@@ -400,8 +384,6 @@ class Matcher:
         self.busiest.sample(hits.ids())
         if self.recent_attributes.is_due:
             self.recent_attributes.sample(batch.lengths, batch.payload)
-        if self._transfer is not None:
-            self._transfer.matched(publications.count)
         counters = self.counters
         counters["batches"] += 1
         counters["publications"] += publications.count

@@ -338,7 +338,6 @@ from cluster.messages.transition import EpochEnded as EpochEnded
 from cluster.messages.transition import Failed as Failed
 from cluster.messages.transition import GroupCopy as GroupCopy
 from cluster.messages.transition import GroupsEnd as GroupsEnd
-from cluster.messages.transition import GroupsTaken as GroupsTaken
 from cluster.messages.transition import Mark as Mark
 from cluster.messages.transition import Prepare as Prepare
 from cluster.messages.transition import Prepared as Prepared

@@ -21,6 +21,8 @@ from cluster.messages.base import Message
 from cluster.messages.membership import Member
 from cluster.messages.subscriptions import SubscriptionChange
 
+_ENTRIES = msgspec.msgpack.Decoder(list[SubscriptionChange])
+
 
 class Prepare(Message, frozen=True, array_like=True, tag=40, gc=False):
     """Coordinator to all old and new members: connect to the processes of this proposed cluster view."""
@@ -29,6 +31,8 @@ class Prepare(Message, frozen=True, array_like=True, tag=40, gc=False):
     members: list[Member]
     compressed_owners: bytes
     """`Install.owners`, compressed with zlib. Every slice gets it, and 32 workers would otherwise need 32 MiB."""
+    is_urgent: bool = False
+    """Whether the cluster is saturated, so that the matchers put the copy of key groups before the latency."""
 
 
 class Prepared(Message, frozen=True, array_like=True, tag=41, gc=False):
@@ -56,33 +60,26 @@ class GroupCopy(Message, frozen=True, array_like=True, tag=44, gc=False):
     """Matcher to matcher: subscriptions that move to the receiver, or changes made to them during the move."""
 
     epoch: int
-    entries: list[SubscriptionChange]
-    """The latest change of each subscription. An entry without a filter (`normal_form`) is a removal."""
+    encoded_entries: bytes
+    """The latest change of each subscription. The receiver decodes them only when it has time to index them."""
 
+    @classmethod
+    def of(cls, epoch: int, entries: list[SubscriptionChange]) -> GroupCopy:
+        return cls(epoch, msgspec.msgpack.encode(entries))
 
-class GroupsTaken(Message, frozen=True, array_like=True, tag=45, gc=False):
-    """Target matcher to source matcher: flow control credit for a subscription migration.
-
-    The target has indexed `entries` more subscriptions, so the source may send that many more.
-    """
-
-    epoch: int
-    entries: int
+    def entries(self) -> list[SubscriptionChange]:
+        """Return the decoded changes. One without a filter (`normal_form`) is a removal."""
+        return _ENTRIES.decode(self.encoded_entries)
 
 
 class GroupsEnd(Message, frozen=True, array_like=True, tag=46, gc=False):
-    """Source matcher to target matcher: all migrating subscriptions have been sent.
-
-    Includes a count and a checksum per key group for verification.
-    """
+    """Source matcher to target matcher: all migrating subscriptions have been sent."""
 
     epoch: int
-    groups: bytes
-    """uint16 per key group: its number."""
-    counts: bytes
-    """uint32 per key group: the number of subscription entries sent."""
-    digests: bytes
-    """uint64 per key group: a checksum of the subscription entries sent (the XOR of their digests)."""
+    entries: int
+    """The number of entries in all GroupCopy messages to this target."""
+    checksum: int
+    """The sum of the CRC-32 values of their `encoded_entries`."""
 
 
 class Ready(Message, frozen=True, array_like=True, tag=47, gc=False):
@@ -222,7 +219,6 @@ TransitionMessage = (
     | Begin
     | Mark
     | GroupCopy
-    | GroupsTaken
     | GroupsEnd
     | Ready
     | Failed

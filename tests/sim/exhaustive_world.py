@@ -27,7 +27,7 @@ from cluster.coordinator.records import State
 from cluster.coordinator.stored_state import encode_operation, encode_state
 from cluster.exit_point.machine import ExitPoint
 from cluster.matcher import machine as matcher
-from cluster.matcher import transfer
+from cluster.matcher import pace
 from cluster.matcher.machine import Matcher
 from cluster.membership.member import SliceMember, make_machine
 from cluster.messages import (
@@ -137,10 +137,8 @@ class Graph:
         self._drains: dict[int, list[Move]] = {}  # cached by the id of the roles' state
         self.story: list[str] | None = None  # step descriptions; None unless recording
         self._patches = [
-            patch.multiple(
-                transfer, WINDOW_ENTRIES=1, ACK_ENTRIES=1, CHUNK_ENTRIES=1, EARNED_US=0, STEP_US=transfer.SEND_US
-            ),
-            patch.multiple(matcher, Index=Scan, SubscriptionTable=SmallTable, SWEEP_ENTRIES=1),
+            patch.multiple(pace, STEP_US=1),  # one subscription per step
+            patch.multiple(matcher, Index=Scan, SubscriptionTable=SmallTable),
             patch.multiple(
                 assembly, SliceMember=self._role, Coordinator=self._coordinator, make_machine=lambda *_: None
             ),

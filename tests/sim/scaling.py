@@ -8,7 +8,6 @@ Afterwards, every role must serve the same view, each subscription must be only 
 abandoned view may remain, and an undisturbed change must have moved the minimum number of key groups.
 """
 
-from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -21,21 +20,16 @@ from cluster.connection_point.state.counters import DROPPED_FOR
 from cluster.coordinator.records import State
 from cluster.coordinator.target import PLURALS
 from cluster.exit_point.machine import ExitPoint
-from cluster.matcher import transfer
 from cluster.matcher.machine import Matcher
 from cluster.messages import (
     COORDINATOR_PEER,
     EXIT_POINT,
-    MATCHER,
     Answer,
     AppendOutput,
-    Applied,
     Died,
-    GroupCopy,
     Instruction,
     OperatorRequest,
     Peer,
-    Send,
     SpawnFailed,
 )
 from cluster.view import View, key_group
@@ -80,7 +74,6 @@ class Scaling:
         self.troubled: set[int] = set()  # operations disturbed by a fault or another request
         self.deaths = 0
         self.news: list[tuple[Peer, int]] = []  # crashes not yet reported to the coordinator
-        self._forwarded: Counter[tuple[Peer, int, int]] = Counter()  # changes, by matcher, epoch and target
         self._crash_armed = False
         self._is_coordinator_dead = False  # from a crash in the middle of a step until the restart after that step
         world.assembly.starter = self._start
@@ -190,8 +183,6 @@ class Scaling:
 
     def _instruct(self, peer: Peer, instructions: list[Instruction]) -> list[Instruction]:
         """Truncate a role's list of instructions if a crash is due partway through it."""
-        if peer.layer == MATCHER:
-            self._count_forwarded(peer, instructions)
         if peer.layer == EXIT_POINT and any(isinstance(one, AppendOutput) for one in instructions):
             return self._cut_off(peer, instructions)
         if peer == COORDINATOR_PEER and self._is_coordinator_dead:
@@ -203,14 +194,6 @@ class Scaling:
         self._world.note(f"the coordinator dies after {kept} of {len(instructions)} instructions")
         self._world.after_this(self._restart)
         return instructions[:kept]
-
-    def _count_forwarded(self, matcher: Peer, instructions: list[Instruction]) -> None:
-        """Count the copies that a matcher sends with its reply to changes. They are no part of a snapshot."""
-        sends = [one for one in instructions if isinstance(one, Send)]
-        if any(isinstance(one.message, Applied) for one in sends):
-            for one in sends:
-                if isinstance(one.message, GroupCopy):
-                    self._forwarded[matcher, one.message.epoch, one.peer.slot] += len(one.message.entries)
 
     def _cut_off(self, peer: Peer, instructions: list[Instruction]) -> list[Instruction]:
         """Occasionally crash an exit point between writing its output and sending its messages."""
@@ -285,18 +268,6 @@ class Scaling:
         self._world.assembly.feed(COORDINATOR_PEER, Died(peer, incarnation, "killed"))
 
     # Invariants
-
-    def check_bounds(self) -> None:
-        """Check that transfers between matchers stay within their window, not counting forwarded changes."""
-        for peer, role in self._world.assembly.roles.items():
-            machine = role.machine
-            if isinstance(machine, Matcher) and machine._transfer is not None:
-                for target, departure in machine._transfer._departures.items():
-                    flight = departure.in_flight - self._forwarded[peer, machine._transfer.after.epoch, target]
-                    limit = transfer.WINDOW_ENTRIES
-                    require(
-                        flight <= limit, f"{peer}: {flight} on their way to matcher {target}, the window is {limit}"
-                    )
 
     @property
     def at_rest(self) -> bool:

@@ -42,7 +42,6 @@ KNOWN = {
     "copies-overtake": 13,
     "copy-ends-at-the-first-mark": 76,
     "count-instead-of-set": 16,
-    "credit-ignored": 2,
     "dead-clients-not-swept": 18,
     "decided-anew": 8,
     "decided-by-the-first": 1,

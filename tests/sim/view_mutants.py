@@ -89,7 +89,7 @@ def ready_without_the_end(replace: Replace) -> None:
     def finish(self: GroupTransfer, out: list[Instruction]) -> None:
         if self._unmarked or self._reported:
             return
-        if all(departure.is_snapshot_sent for departure in self._departures.values()):
+        if not self._departures:
             self._reported = True
             out.append(Send(Peer("coordinator", 0), Ready(self.after.epoch, self.entries, self.bytes)))
 
@@ -100,37 +100,23 @@ def ready_without_the_end(replace: Replace) -> None:
     "entries are lost on their way, and nobody compares what was sent with what came", seeds=40, scenario="matchers"
 )
 def no_digest(replace: Replace) -> None:
-    original = GroupTransfer.arrived
+    original = GroupTransfer._decode_chunk
 
-    def arrived(self: GroupTransfer, source: int, message: GroupCopy) -> None:
-        original(self, source, message)
-        entries = self._arrivals[source].entries
-        if len(entries) > 1:
-            entries.pop()
+    def decode_chunk(self: GroupTransfer, arrival: transfer.IncomingGroups) -> None:
+        original(self, arrival)
+        if len(arrival.entries) > 1:
+            arrival.entries.pop()
 
     original_finish = GroupTransfer._report_if_complete
 
     def finish(self: GroupTransfer, out: list[Instruction]) -> None:
         for arrival in self._arrivals.values():
             if arrival.end is not None:
-                arrival.end = transfer._end(self.after.epoch, arrival.tallies)
+                arrival.end = self._end(arrival.tally)
         original_finish(self, out)
 
-    replace(GroupTransfer, "arrived", arrived)
+    replace(GroupTransfer, "_decode_chunk", decode_chunk)
     replace(GroupTransfer, "_report_if_complete", finish)
-
-
-@mutant("a source sends without regard to what the target has taken", seeds=40, scenario="matchers")
-def credit_ignored(replace: Replace) -> None:
-    original = GroupTransfer._send_snapshot
-
-    def walk(self: GroupTransfer, target: int, departure: Any, left: int, out: list[Instruction]) -> int:
-        flight, departure.in_flight = departure.in_flight, -(1 << 40)
-        left = original(self, target, departure, left, out)
-        departure.in_flight += flight + (1 << 40)
-        return left
-
-    replace(GroupTransfer, "_send_snapshot", walk)
 
 
 @mutant("a late copy of an aborted view change is taken for one of the present", seeds=220, scenario="matchers")
@@ -139,7 +125,7 @@ def fence_removed(replace: Replace) -> None:
 
     def received(self: Matcher, peer: Peer, message: Any) -> None:
         if isinstance(message, GroupCopy | ApplyChanges) and self._transfer is None:
-            entries = message.entries if isinstance(message, GroupCopy) else message.changes
+            entries = message.entries() if isinstance(message, GroupCopy) else message.changes
             for entry in entries:
                 self._apply(entry, key_group(entry.subscription))
         original(self, peer, message)
@@ -200,15 +186,15 @@ def ready_before_the_sweep(replace: Replace) -> None:
 
 @mutant("what is still to be swept out after a recovery is copied", seeds=0, scenario="crash_all")
 def swept_is_copied(replace: Replace) -> None:
-    original = GroupTransfer._send_snapshot
+    original = GroupTransfer._send_chunk
 
-    def walk(self: GroupTransfer, target: int, departure: Any, left: int, out: list[Instruction]) -> int:
+    def walk(self: GroupTransfer, departure: Any, limit_us: int, out: list[Instruction]) -> int:
         leftovers, self._leftovers = self._leftovers, Leftovers()
-        left = original(self, target, departure, left, out)
+        cost_us = original(self, departure, limit_us, out)
         self._leftovers = leftovers
-        return left
+        return cost_us
 
-    replace(GroupTransfer, "_send_snapshot", walk)
+    replace(GroupTransfer, "_send_chunk", walk)
 
 
 @mutant("a change for a group that has moved away is applied at its former owner", seeds=280, scenario="matchers")

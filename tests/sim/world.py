@@ -29,8 +29,7 @@ from cluster.connection_point.retained import handover as valid_handover
 from cluster.connection_point.retained import searches
 from cluster.connection_point.state.counters import DROPPED_FOR
 from cluster.connection_point.subscribing import receive_permissions
-from cluster.matcher import machine as matcher
-from cluster.matcher import transfer
+from cluster.matcher import pace, transfer
 from cluster.matcher.machine import Matcher
 from cluster.messages import (
     CONNECTION_POINT,
@@ -85,9 +84,6 @@ SLOW_LANE_STEPS = 20_000
 
 A slow lane can delay heartbeats beyond `role_lost_ms`, so that one recovery follows another for as long as it is slow.
 """
-
-WINDOW = 3
-"""Transfer window in entries, small enough that moving a run's few subscriptions takes several steps."""
 
 Lane = tuple[Peer, Peer]
 Move = Callable[[], None]
@@ -206,19 +202,14 @@ class World:
         own = random.Random(f"sweeps of {self.seed}")
         often = own.choice((1.0, 0.05, 0.01))
 
-        def seldom(machine: Matcher, most: int) -> int:
-            return sweep(machine, most) if self.healing or own.random() < often else 0
+        def seldom(machine: Matcher, budget_us: int) -> None:
+            if self.healing or own.random() < often:
+                sweep(machine, min(budget_us, 1))
 
         with (
-            patch.multiple(
-                transfer,
-                WINDOW_ENTRIES=WINDOW,
-                ACK_ENTRIES=2,
-                CHUNK_ENTRIES=2,
-                EARNED_US=0,
-                STEP_US=2 * transfer.TAKE_US,
-            ),
-            patch.multiple(matcher, SWEEP_ENTRIES=1, TICK_ENTRIES=1),
+            # Moving a run's few subscriptions takes several steps and chunks.
+            patch.multiple(transfer, CHUNK_US=2 * transfer.SEND_US),
+            patch.multiple(pace, STEP_US=transfer.TAKE_US + 1, URGENT_STEP_US=2 * transfer.TAKE_US),
             patch.object(Matcher, "_sweep", seldom),
             self.listeners.logs.noted(),
             # Small limits split each reply into several chunks, and each chunk across several turns.
@@ -805,7 +796,6 @@ class World:
 
     def _check_bounds(self) -> None:
         """Check queue and window limits. A queue may exceed its limit by the unacknowledged publications."""
-        self.scaling.check_bounds()
         flow = self.plan.config.flow
         unacknowledged = sum(client.unacknowledged for client in self.clients) + self.programs.unacknowledged
         for peer in self.assembly.connection_points():

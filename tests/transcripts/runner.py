@@ -76,7 +76,6 @@ from cluster.messages import (
     Gone,
     GroupCopy,
     GroupsEnd,
-    GroupsTaken,
     Heartbeat,
     HomeFound,
     Install,
@@ -392,13 +391,10 @@ class Player:
 
     def _moving(self, message: Message) -> list[str]:
         match message:
-            case GroupCopy(_, entries):
-                return [self._changes(entries)]
-            case GroupsTaken(_, entries):
+            case GroupCopy():
+                return [self._changes(message.entries())]
+            case GroupsEnd(_, entries, _):
                 return [f"{entries} entries"]
-            case GroupsEnd(_, groups, counts, _):
-                shown = zip(struct.unpack(f"<{len(groups) // 2}H", groups), unpack("I", counts), strict=True)
-                return [f"group {group}: {count} entries" for group, count in shown]
             case Ready(_, entries, size):
                 return [f"{entries} entries, {size} bytes have come"]
             case Switch(_, ends):
@@ -444,7 +440,7 @@ class Player:
                 rows = [self._client(client)]
             case Join() | Left() | Emptied():
                 rows = []
-            case GroupCopy() | GroupsTaken() | GroupsEnd() | Ready() | Switch() | StreamEnd() | PublisherStates():
+            case GroupCopy() | GroupsEnd() | Ready() | Switch() | StreamEnd() | PublisherStates():
                 rows = [f"epoch {message.epoch}", *self._moving(message)]
             case PublisherSettled():
                 rows = [f"{message.publisher}/{message.instance} {message.runs} runs, up to {message.upto}"]

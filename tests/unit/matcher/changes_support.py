@@ -82,8 +82,8 @@ class Bench:
         said = []
         for _ in range(1000):
             out = self.drain()
-            said += [one for one in out if one != Again(rest=True)]
-            if Again(rest=True) not in out:
+            said += [one for one in out if not isinstance(one, Again)]
+            if not any(isinstance(one, Again) for one in out):
                 return said
         raise AssertionError("it always wants more")
 

@@ -2,12 +2,13 @@
 
 from typing import Any
 
+import msgspec
 import pytest
 
 from cluster import parse
 from cluster.language import encode_normal
-from cluster.matcher import machine as matcher_module
-from cluster.matcher.machine import TICK_ENTRIES
+from cluster.matcher import pace, transfer
+from cluster.matcher.machine import SWEEP_US
 from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,
@@ -15,17 +16,18 @@ from cluster.messages import (
     MATCHER,
     Abort,
     Again,
+    Broadcast,
     Commit,
     Epoch,
     EpochDone,
     Flush,
     GroupCopy,
     GroupsEnd,
-    GroupsTaken,
     Mark,
     Peer,
     Ready,
     Retire,
+    RoundEnded,
     Send,
     Settled,
     StreamEnd,
@@ -53,7 +55,7 @@ def target() -> Bench:
     bench = Bench(1).prepare()
     bench.tell(AP4, Mark(2))
     bench.tell(AP6, Mark(2))
-    bench.tell(M0, GroupCopy(2, [change(number, one) for number, one in enumerate(MOVES, start=1)]))
+    bench.tell(M0, GroupCopy.of(2, [change(number, one) for number, one in enumerate(MOVES, start=1)]))
     return bench
 
 
@@ -84,15 +86,15 @@ def test_the_copy_begins_with_the_first_mark_and_ends_with_the_last() -> None:
     assert bench.rest() == []
     bench.tell(AP4, Mark(2))
     (copy,) = bench.rest()
-    assert isinstance(copy, Send)
+    assert isinstance(copy, Broadcast)
     assert isinstance(copy.message, GroupCopy)
-    assert copy.peer == M1
-    assert sorted(one.subscription for one in copy.message.entries) == sorted(MOVES)
-    assert [one.change for one in copy.message.entries] == [
-        len(STAYS) + 1 + MOVES.index(one.subscription) for one in copy.message.entries
+    assert copy.peers == (M1,)
+    assert sorted(one.subscription for one in copy.message.entries()) == sorted(MOVES)
+    assert [one.change for one in copy.message.entries()] == [
+        len(STAYS) + 1 + MOVES.index(one.subscription) for one in copy.message.entries()
     ]
     (late,) = bench.change(change(50, MOVES[0], None), by=AP6)
-    assert late == Send(M1, GroupCopy(2, [change(50, MOVES[0], None)]))
+    assert late == Broadcast((M1,), GroupCopy.of(2, [change(50, MOVES[0], None)]))
     assert bench.change(change(51, MOVES[1], None), by=AP4) == []
     bench.tell(AP6, Mark(2))
     end, ready = bench.rest()
@@ -103,11 +105,11 @@ def test_the_copy_begins_with_the_first_mark_and_ends_with_the_last() -> None:
 
 def test_marks_and_copies_of_another_epoch_are_nothing() -> None:
     bench = source()
-    for message in (Mark(3), GroupCopy(3, []), GroupsEnd(3, b"", b"", b""), GroupsTaken(3, 5), Switch(3, [])):
+    for message in (Mark(3), GroupCopy.of(3, []), GroupsEnd(3, 0, 0), Switch(3, [])):
         assert bench.tell(AP4 if isinstance(message, Mark | Switch) else M1, message) == []
     assert bench.rest() == []
     settled = Bench()
-    for message in (Mark(2), GroupCopy(2, [change(1, MOVES[0])]), Switch(2, [])):
+    for message in (Mark(2), GroupCopy.of(2, [change(1, MOVES[0])]), Switch(2, [])):
         assert settled.tell(AP4, message) == []
     assert settled.rest() == []
     assert settled.hits(1, (0,)) == set()
@@ -117,7 +119,7 @@ def test_a_removal_beats_a_copy_that_comes_after_it() -> None:
     bench = Bench(1).prepare()
     bench.tell(AP4, Mark(2))
     bench.change(change(20, MOVES[0], None), change(21, MOVES[1]))
-    bench.tell(M0, GroupCopy(2, [change(5, MOVES[0]), change(6, MOVES[1], None), change(7, MOVES[2])]))
+    bench.tell(M0, GroupCopy.of(2, [change(5, MOVES[0]), change(6, MOVES[1], None), change(7, MOVES[2])]))
     bench.rest()
     assert bench.hits(2) == {MOVES[1], MOVES[2]}
     bench.change(change(22, MOVES[0]))
@@ -146,7 +148,7 @@ def test_a_newcomer_has_no_stream_to_end_nor_has_a_new_access_point() -> None:
 
 
 def test_after_retire_it_is_settled_and_what_went_is_swept_out_a_little_at_a_time() -> None:
-    count = TICK_ENTRIES + 50
+    count = -(-pace.STEP_US // SWEEP_US) + 50
     many = ids(2048, 4096, count)
     bench = Bench()
     bench.change(*[change(number, one) for number, one in enumerate(STAYS + many, start=1)])
@@ -156,11 +158,10 @@ def test_after_retire_it_is_settled_and_what_went_is_swept_out_a_little_at_a_tim
     assert bench.hits(2) == set(STAYS), "what is not swept yet is not answered for"
     assert bench.tell(COORDINATOR_PEER, Retire(2)) == [Send(COORDINATOR_PEER, Settled(2))], "and again when asked again"
     assert bench.machine.gauges()["subscriptions"] == len(STAYS), "nor counted"
-    for left in (count, 50, 0):
-        assert bench.drain() == [], "it has time"
+    for left, out in ((50, [Again(rest=True)]), (0, [])):
+        assert bench.drain() == out
         assert len(bench.machine.table) == len(bench.machine.index) == len(STAYS) + left
         assert bench.hits(2) == set(STAYS)
-        bench.tick()
     check_index(bench.machine.index)
 
 
@@ -172,7 +173,7 @@ def test_large_filters_are_swept_out_one_at_a_time() -> None:
     bench.switch()
     bench.tell(COORDINATOR_PEER, Retire(2))
     for left in (2, 1, 0):
-        bench.tick()
+        bench.drain()
         assert len(bench.machine.index) == left
 
 
@@ -183,7 +184,6 @@ def test_after_an_abort_what_came_is_swept_out() -> None:
     assert bench.tell(COORDINATOR_PEER, Abort(2)) == [Send(COORDINATOR_PEER, Settled(2))]
     assert bench.hits(1, (0,)) == set()
     assert bench.rest() == []
-    bench.tick()
     assert len(bench.machine.table) == len(bench.machine.index) == 0
     assert bench.tell(COORDINATOR_PEER, Abort(2)) == [Send(COORDINATOR_PEER, Settled(2))]
 
@@ -197,7 +197,7 @@ def test_after_an_abort_the_source_is_as_before() -> None:
     assert bench.hits(1, (0,)) == {*STAYS, *MOVES}
     assert bench.change(change(60, MOVES[0], None), by=AP6) == [], "nobody is told of it"
     assert bench.hits(1, (0,)) == {*STAYS, *MOVES} - {MOVES[0]}
-    for message in (GroupsTaken(2, 8), GroupCopy(2, [change(1, MOVES[0])])):
+    for message in (GroupsEnd(2, 8, 0), GroupCopy.of(2, [change(1, MOVES[0])])):
         assert bench.tell(M1, message) == [], "late"
 
 
@@ -229,7 +229,7 @@ def test_what_comes_back_is_there_again() -> None:
     bench.prepare()
     bench.tell(AP4, Mark(3))
     bench.tell(AP6, Mark(3))
-    bench.tell(M1, GroupCopy(3, [change(80, one) for one in MOVES[:3]]))
+    bench.tell(M1, GroupCopy.of(3, [change(80, one) for one in MOVES[:3]]))
     bench.rest()
     assert bench.hits(2) == set(STAYS)
     assert bench.hits(3, (0,)) == {*STAYS, *MOVES[:3]}
@@ -246,7 +246,7 @@ def test_a_late_change_is_not_taken_for_one_of_a_group_that_comes_back() -> None
     assert bench.change(change(70, MOVES[0]), epoch=1) == []
     for by in (AP4, AP6):
         bench.tell(by, Mark(3))
-    bench.tell(M1, GroupCopy(3, [change(80, one) for one in MOVES[1:3]]))
+    bench.tell(M1, GroupCopy.of(3, [change(80, one) for one in MOVES[1:3]]))
     bench.rest()
     assert bench.hits(3, (0,)) == {*STAYS, *MOVES[1:3]}
 
@@ -261,15 +261,14 @@ def test_a_late_change_of_an_aborted_view_change_is_ignored_in_the_next_one() ->
     bench.change(change(70, MOVES[0]))
     for by in (AP4, AP6):
         bench.tell(by, Mark(3))
-    bench.tell(M0, GroupCopy(3, [change(80, MOVES[1])]))
+    bench.tell(M0, GroupCopy.of(3, [change(80, MOVES[1])]))
     bench.rest()
     assert bench.hits(3) == {MOVES[1]}
 
 
 def sweeping(monkeypatch: pytest.MonkeyPatch, after: View) -> Bench:
     """Return a source matcher that has prepared view `after` but not yet deleted its stale subscriptions."""
-    monkeypatch.setattr(matcher_module, "SWEEP_ENTRIES", 1)
-    monkeypatch.setattr(matcher_module, "TICK_ENTRIES", 1)
+    monkeypatch.setattr(pace, "STEP_US", 1)
     bench = source()
     bench.switch()
     bench.tell(COORDINATOR_PEER, Retire(2))
@@ -283,9 +282,10 @@ def sweeping(monkeypatch: pytest.MonkeyPatch, after: View) -> Bench:
 def test_a_group_may_come_back_while_it_is_being_swept_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """The incoming copies have the same versions as the stale entries, and omit one subscription."""
     bench = sweeping(monkeypatch, view(3, access_points=(4, 6), exit_points=(0, 2)))
+    monkeypatch.setattr(transfer, "TAKE_US", 0)
     first = len(STAYS) + 1
     copies = [change(number, one) for number, one in enumerate(MOVES[:-1], start=first)]
-    bench.tell(M1, GroupCopy(3, copies))
+    bench.tell(M1, GroupCopy.of(3, copies))
     bench.change(change(90, MOVES[1], None), epoch=2, by=AP6)
     assert bench.drain() == [Again(rest=True)]
     assert len(bench.machine.table) == len(STAYS) + len(MOVES) - 1, "the turn of one has not come"
@@ -301,23 +301,45 @@ def test_it_is_not_ready_before_what_is_in_the_way_is_swept_out(monkeypatch: pyt
     owners = u16(TWO.owners).copy()
     owners[back] = 0
     bench = sweeping(monkeypatch, View(Epoch(3), TWO.members, owners.tobytes()))
-    bench.tell(M1, GroupsEnd(3, b"", b"", b""))
-    assert bench.drain() == [Send(COORDINATOR_PEER, Ready(3, 0, 0))]
+    bench.tell(M1, GroupsEnd(3, 0, 0))
+    assert bench.drain() == [Send(COORDINATOR_PEER, Ready(3, 0, 0)), Again(rest=True)]
     assert {one for one, _ in table_rows(bench.machine.table)} == {*STAYS, *MOVES} - {MOVES[3]}
     assert bench.hits(3) == bench.hits(2) == set(STAYS)
-    bench.tick()
-    assert len(bench.machine.table) == len(STAYS) + len(MOVES) - 1, "the rest waits for the end of the view change"
-    bench.tell(COORDINATOR_PEER, Abort(3))
-    for _ in MOVES:
-        bench.tick()
+    assert bench.rest() == []
     assert {one for one, _ in table_rows(bench.machine.table)} == set(STAYS)
 
 
 def test_nothing_waits_for_what_stays_away(monkeypatch: pytest.MonkeyPatch) -> None:
     after = view(3, access_points=(4, 6), exit_points=(0, 2, 3), matchers=(0, 1), owners=TWO.owners)
     bench = sweeping(monkeypatch, after)
-    assert bench.drain() == [Send(COORDINATOR_PEER, Ready(3, 0, 0))]
-    assert len(bench.machine.table) == len(STAYS) + len(MOVES)
+    assert bench.drain() == [Send(COORDINATOR_PEER, Ready(3, 0, 0)), Again(rest=True)]
+    assert len(bench.machine.table) == len(STAYS) + len(MOVES) - 1
+
+
+def copying(*, is_urgent: bool) -> Bench:
+    """Return a source matcher that has begun to send 100 subscriptions."""
+    bench = Bench()
+    bench.change(*[change(number, one) for number, one in enumerate(ids(2048, 4096, 100), start=1)])
+    bench.tell(COORDINATOR_PEER, msgspec.structs.replace(TWO.prepare(), is_urgent=is_urgent))
+    bench.tell(AP4, Mark(2))
+    return bench
+
+
+@pytest.mark.parametrize(("is_urgent", "count"), [(False, 2), (True, 40)])
+def test_a_saturated_cluster_copies_in_long_steps_with_brief_pauses(monkeypatch, is_urgent, count) -> None:
+    monkeypatch.setattr(transfer, "SEND_US", 500)
+    *copies, again = copying(is_urgent=is_urgent).drain()
+    assert sum(len(one.message.entries()) for one in copies) == count
+    assert again == Again(rest=True, is_urgent=is_urgent, receivers=(M1,))
+
+
+def test_a_step_that_other_work_has_delayed_gains_a_share_of_the_delay(monkeypatch) -> None:
+    monkeypatch.setattr(transfer, "SEND_US", 1000)
+    bench, counts, now_us = copying(is_urgent=False), [], 0
+    for elapsed_ms in (9000, 10, 55, 9000):
+        now_us += 1000 * elapsed_ms
+        counts.append(len(bench.machine.handle(RoundEnded(now_us=now_us))) - 1)
+    assert counts == [1, 1, 11, 20]
 
 
 def test_a_leaver_ends_its_streams_and_goes_when_all_it_sent_is_taken() -> None:

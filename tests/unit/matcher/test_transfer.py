@@ -8,15 +8,16 @@ import pytest
 
 from cluster.matcher import transfer as module
 from cluster.matcher.leftovers import Leftovers
+from cluster.matcher.pace import STEP_US
 from cluster.matcher.subscription_table import SubscriptionTable
 from cluster.matcher.transfer import GroupTransfer
 from cluster.messages import (
     COORDINATOR_PEER,
     MATCHER,
+    Broadcast,
     Failed,
     GroupCopy,
     GroupsEnd,
-    GroupsTaken,
     Instruction,
     Peer,
     Ready,
@@ -24,7 +25,6 @@ from cluster.messages import (
     SubscriptionChange,
 )
 from cluster.view import View, key_group
-from cluster.wire.columns import UINT32, UINT64, u16, unpack
 from tests.support.cluster.views import grid_view, view
 
 BEFORE = view(1, access_points=(4, 5), matchers=(0,))
@@ -61,10 +61,11 @@ class Side:
         for access_point in access_points:
             self.transfer.mark(access_point)
 
-    def step(self) -> tuple[list[Any], bool]:
+    def step(self, budget_us: int = STEP_US) -> tuple[list[Any], bool]:
         """Run one transfer step. Return the (recipient, message) pairs and whether work remains."""
-        out, more = self.transfer.step()
-        return messages(out), more
+        out: list[Instruction] = []
+        self.transfer.step(budget_us, out)
+        return messages(out), self.transfer.has_work
 
     def all_steps(self) -> list[Any]:
         sent, more = self.step()
@@ -75,13 +76,16 @@ class Side:
 
 
 def messages(out: list[Instruction]) -> list[Any]:
-    assert all(isinstance(one, Send) for one in out)
-    return [(one.peer, one.message) for one in out if isinstance(one, Send)]
+    sent: list[Any] = []
+    for one in out:
+        assert isinstance(one, Send | Broadcast)
+        sent += [(peer, one.message) for peer in ([one.peer] if isinstance(one, Send) else one.peers)]
+    return sent
 
 
 def copied(sent: list[Any]) -> list[int]:
     """Return the subscription ids in the GroupCopy messages."""
-    return [entry.subscription for _, message in sent if isinstance(message, GroupCopy) for entry in message.entries]
+    return [entry.subscription for _, message in sent if isinstance(message, GroupCopy) for entry in message.entries()]
 
 
 def change(number: int, subscription: int, form: bytes | None = b"new") -> SubscriptionChange:
@@ -110,19 +114,13 @@ def test_the_first_mark_begins_the_copy_of_what_moves() -> None:
     assert source.step() == ([], False), "no end before the last mark"
 
 
-def test_the_end_reports_per_group_what_was_sent() -> None:
+def test_the_end_reports_what_was_sent() -> None:
     source = Side(0)
     source.put(*MOVES[:50])
     source.mark(4, 5)
     sent = source.all_steps()
     (end,) = [message for _, message in sent if isinstance(message, GroupsEnd)]
-    groups = sorted({key_group(one) for one in MOVES[:50]})
-    assert u16(end.groups).tolist() == groups
-    counts = unpack(UINT32, end.counts)
-    assert dict(zip(groups, counts, strict=True)) == {
-        group: sum(key_group(one) == group for one in MOVES[:50]) for group in groups
-    }
-    assert len(unpack(UINT64, end.digests)) == len(groups)
+    assert end.entries == 50
     assert sent[-1] == (COORDINATOR_PEER, Ready(2, 0, 0)), "of what came here there is nothing"
 
 
@@ -134,38 +132,40 @@ def test_a_change_on_an_unmarked_lane_is_sent_on_and_one_behind_a_mark_is_not() 
     out = source.transfer.changed(4, change(8, moving), key_group(moving))
     assert out == [], "the access point tells the other owner itself"
     out = source.transfer.changed(5, change(9, moving), key_group(moving))
-    assert out == [Send(Peer(MATCHER, 1), GroupCopy(2, [change(9, moving)]))]
+    assert out == [Broadcast((Peer(MATCHER, 1),), GroupCopy.of(2, [change(9, moving)]))]
     removal = source.transfer.changed(5, change(10, moving, None), key_group(moving))
-    assert removal == [Send(Peer(MATCHER, 1), GroupCopy(2, [change(10, moving, None)]))]
+    assert removal == [Broadcast((Peer(MATCHER, 1),), GroupCopy.of(2, [change(10, moving, None)]))]
     assert source.transfer.changed(5, change(11, stays), key_group(stays)) == []
     source.mark(5)
     assert source.transfer.changed(5, change(12, moving), key_group(moving)) == []
 
 
-def test_the_publications_since_the_last_step_make_the_next_one_longer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "STEP_US", 10 * module.SEND_US)
-    monkeypatch.setattr(module, "EARNED_US_MOST", 90 * module.SEND_US)
-    source = Side(0)
-    source.put(*MOVES[:200])
-    source.mark(4)
-    counts = []
-    for publications in (5 * module.SEND_US, 0, 1_000_000):
-        source.transfer.matched(publications)
-        counts.append(len(copied(source.step()[0])))
-    assert counts == [10 + 5 * module.EARNED_US, 10, 100]
+def test_a_chunk_is_encoded_once_for_all_its_targets() -> None:
+    source = Side(0, grid_view([[0]]), grid_view([[slot] for slot in range(8)], 2))
+    source.put(*MOVES[:100])
+    source.mark(9)
+    out: list[Instruction] = []
+    left_us = source.transfer.step(STEP_US, out)
+    (chunk,) = out
+    assert isinstance(chunk, Broadcast)
+    assert chunk.peers == source.transfer.receivers == tuple(Peer(MATCHER, slot) for slot in range(1, 8))
+    assert left_us == STEP_US - 100 * module.SEND_US
 
 
-def test_publications_that_delay_a_step_earn_a_share_of_the_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "SEND_US", 1000)
-    source = Side(0)
-    source.put(*MOVES[:200])
+def test_targets_with_different_key_groups_take_turns() -> None:
+    source = Side(0, BEFORE, view(2, access_points=(4, 5), matchers=(0, 1, 2)))
+    source.put(*MOVES, *STAYS)
     source.mark(4)
-    counts, now_us = [], 0
-    for publications, elapsed_ms in ((1000, 9000), (1000, 10), (1000, 130), (10, 130), (0, 130), (1000, 9000)):
-        source.transfer.matched(publications)
-        now_us += 1000 * elapsed_ms
-        counts.append(len(copied(messages(source.transfer.step(0, now_us)[0]))))
-    assert counts == [5, 5, 31, 2, 1, 51]
+    assert [peer.slot for peer, _ in source.step(4 * module.CHUNK_US)[0]] in ([1, 2, 1, 2], [2, 1, 2, 1])
+
+
+def test_a_large_key_group_is_sent_in_several_chunks() -> None:
+    source = Side(0)
+    same = [one for one in MOVES if key_group(one) == key_group(MOVES[0])]
+    source.put(*same, form=bytes(200_000))
+    source.mark(4)
+    assert len(same) > 1
+    assert [copied([one]) for one in source.all_steps()] == [[one] for one in same]
 
 
 def test_a_source_sends_everything_to_each_new_copy_and_keeps_it() -> None:
@@ -177,7 +177,7 @@ def test_a_source_sends_everything_to_each_new_copy_and_keeps_it() -> None:
         (target, [MOVES[0]]) for target in targets
     ]
     late = change(9, STAYS[0])
-    assert source.transfer.changed(5, late, key_group(STAYS[0])) == [Send(one, GroupCopy(2, [late])) for one in targets]
+    assert source.transfer.changed(5, late, key_group(STAYS[0])) == [Broadcast(tuple(targets), GroupCopy.of(2, [late]))]
     assert (source.transfer.lost, source.transfer.mixes) == ([], False)
 
 
@@ -229,60 +229,32 @@ def test_what_is_not_in_force_any_more_is_not_copied_and_holds_the_end_up_while_
     assert [type(message) for _, message in target.all_steps()] == [Ready]
 
 
-def test_a_step_is_shorter_by_what_else_was_done_in_it() -> None:
+def test_the_source_sends_everything_without_a_reply() -> None:
     source = Side(0)
-    source.put(*MOVES[:1000])
+    source.put(*MOVES)
     source.mark(4, 5)
-    out, more = source.transfer.step(module.STEP_US - 10 * module.SEND_US)
-    assert len(copied(messages(out))) == 10
-    assert more
-    assert source.transfer.step(module.STEP_US) == ([], True)
-
-
-def test_copied_entries_are_acknowledged_to_the_source_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "ACK_ENTRIES", 10)
-    target = Side(1)
-    for count, told in ((9, []), (3, [12]), (9, []), (1, [10])):
-        target.transfer.arrived(0, GroupCopy(2, [change(1, subscription) for subscription in MOVES[:count]]))
-        assert target.all_steps() == [(Peer(MATCHER, 0), GroupsTaken(2, entries)) for entries in told]
-
-
-def test_no_more_than_the_window_is_on_its_way(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "WINDOW_ENTRIES", 100)
-    source = Side(0)
-    source.put(*MOVES[:250])
-    source.mark(4, 5)
-    sent = source.all_steps()
-    assert len(copied(sent)) == 100
-    assert source.step() == ([], False), "it waits, and does not ask for another turn"
-    source.transfer.taken(1, 30)
-    assert len(copied(source.all_steps())) == 30
-    source.transfer.taken(1, 100)
-    assert len(copied(source.all_steps())) == 100
-    source.transfer.taken(1, 100)
-    rest = source.all_steps()
-    assert len(copied(rest)) == 20
-    assert isinstance(rest[-2][1], GroupsEnd)
+    assert source.step(0) == ([], True)
+    assert sorted(copied(source.all_steps())) == MOVES
+    assert source.transfer.receivers == ()
 
 
 @pytest.mark.parametrize("size", [4, 5000])
-def test_a_step_has_a_bound_in_entries_sent_and_taken(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "ACK_ENTRIES", 1)
+def test_a_step_has_a_bound_in_entries_sent_and_taken(size: int) -> None:
     form = bytes(size)
     source, target = Side(0), Side(1)
     source.put(*MOVES[:3000], form=form)
     source.mark(4, 5)
     sent, more = source.step()
-    most = module.STEP_US // (module.SEND_US + size // module.SEND_BYTES_PER_US) + 1
+    most = STEP_US // (module.SEND_US + size // module.SEND_BYTES_PER_US) + 1
     assert most - 1 <= len(copied(sent)) <= most
     assert more
-    assert all(len(message.entries) <= module.CHUNK_ENTRIES for _, message in sent)
+    assert all(len(message.encoded_entries) < 110_000 for _, message in sent)
     entries = [change(1, subscription, form) for subscription in MOVES[:1000]]
-    target.transfer.arrived(0, GroupCopy(2, entries))
+    target.transfer.arrived(0, GroupCopy.of(2, entries))
     answers, more = target.step()
-    most = module.STEP_US // (module.TAKE_US + size // module.TAKE_BYTES_PER_US) + 1
+    most = STEP_US // (module.TAKE_US + size // module.TAKE_BYTES_PER_US) + 1
     assert most - 1 <= len(target.applied) <= most
-    assert answers == [(Peer(MATCHER, 0), GroupsTaken(2, len(target.applied)))]
+    assert answers == []
     assert more
 
 
@@ -305,7 +277,7 @@ def test_the_target_is_ready_when_all_marks_are_in_and_all_is_applied() -> None:
 
 def test_an_end_that_overtakes_the_work_is_waited_for() -> None:
     source, target = Side(0), Side(1)
-    source.put(*MOVES[: module.STEP_US // module.TAKE_US + 50])
+    source.put(*MOVES[: STEP_US // module.TAKE_US + 50])
     source.mark(4, 5)
     target.mark(4, 5)
     for peer, message in source.all_steps():
@@ -338,7 +310,7 @@ def test_what_came_and_is_not_what_was_sent_fails(damage: str) -> None:
         if isinstance(message, GroupsEnd):
             target.transfer.ended(0, message)
             continue
-        entries = list(message.entries)
+        entries = list(message.entries())
         first = entries[7]
         entries[7:8] = {
             "lost": [],
@@ -347,19 +319,19 @@ def test_what_came_and_is_not_what_was_sent_fails(damage: str) -> None:
             "removed": [change(first.change, first.subscription, None)],
             "other version": [change(first.change + 1, first.subscription, first.normal_form)],
         }[damage]
-        target.transfer.arrived(0, GroupCopy(2, entries))
+        target.transfer.arrived(0, GroupCopy.of(2, entries))
     ((peer, failed),) = [one for one in target.all_steps() if one[0] == COORDINATOR_PEER]
     assert isinstance(failed, Failed)
     assert failed.epoch == 2
-    assert "received from matcher 0 do not match its checksums" in failed.reason
+    assert "received from matcher 0 do not match its checksum" in failed.reason
     assert target.all_steps() == []
 
 
 def test_nothing_comes_after_the_end() -> None:
     target = Side(1)
-    target.transfer.ended(0, GroupsEnd(2, b"", b"", b""))
+    target.transfer.ended(0, GroupsEnd(2, 0, 0))
     with pytest.raises(AssertionError, match="matcher 0 sends more after the end"):
-        target.transfer.arrived(0, GroupCopy(2, [change(1, MOVES[0])]))
+        target.transfer.arrived(0, GroupCopy.of(2, [change(1, MOVES[0])]))
 
 
 @pytest.mark.parametrize("seed", range(15))
@@ -429,10 +401,8 @@ def test_any_interleaving_leaves_sources_and_targets_with_the_same(seed: int) ->
                 perform(receiver, messages(out))
             elif isinstance(item, GroupCopy):
                 side.transfer.arrived(sender, item)
-            elif isinstance(item, GroupsEnd):
-                side.transfer.ended(sender, item)
             else:
-                side.transfer.taken(sender, item.entries)
+                side.transfer.ended(sender, item)
         slot = rng.randrange(4)
         perform(slot, sides[slot].step()[0])
     for subscription, (version, form) in truth.items():

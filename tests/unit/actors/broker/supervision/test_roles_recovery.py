@@ -6,7 +6,8 @@ import pytest
 
 from cluster.access_point.machine import AccessPoint
 from cluster.config import Config
-from cluster.matcher import machine as matcher_module
+from cluster.matcher import pace
+from cluster.matcher.machine import SWEEP_US
 from cluster.membership.member import SliceMember
 from cluster.messages import (
     ACCESS_POINT,
@@ -196,8 +197,7 @@ def test_a_matcher_takes_nothing_of_an_earlier_epoch() -> None:
 def test_a_matcher_keeps_what_is_its_own_and_sweeps_the_rest() -> None:
     bench = serving()
     assert bench.machine.handle(recover(at(5, TWO), (MATCHER, 1))) == []
-    assert bench.rest() == [], "nobody waits for the sweep"
-    bench.tick()
+    assert bench.rest() == []
     assert held(bench) == set(STAYS)
     assert len(bench.machine.index) == len(STAYS)
 
@@ -212,7 +212,7 @@ def test_a_matcher_sweeps_what_a_dead_connection_points_clients_had_opened() -> 
 
 
 def test_what_is_opened_again_while_it_is_to_be_swept_stays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(matcher_module, "SWEEP_ENTRIES", 2)
+    monkeypatch.setattr(pace, "STEP_US", 2 * SWEEP_US)
     bench = serving()
     slot = STAYS[0] >> 52
     bench.machine.handle(recover(at(5, ONE), (CONNECTION_POINT, slot)))
@@ -244,7 +244,6 @@ def test_a_sweep_that_a_view_change_had_left_goes_on() -> None:
     bench.tell(COORDINATOR_PEER, Retire(2))
     bench.machine.handle(recover(at(5, TWO)))
     assert bench.rest() == []
-    bench.tick()
     assert held(bench) == set(STAYS)
 
 
@@ -253,7 +252,6 @@ def test_a_leaving_matcher_has_nothing_to_do_after_a_recovery() -> None:
     after = view(5, access_points=(4, 6), matchers=(1,))
     assert bench.machine.handle(recover(after)) == [Flush()]
     bench.rest()
-    bench.tick()
     assert held(bench) == set()
 
 

@@ -1,0 +1,43 @@
+"""Decides how much background work a matcher does at a time: copying key groups, and removing leftovers.
+
+The work is done in *steps*, between which the matcher handles publications and subscription changes.
+
+While the cluster has time to spare, the publishers' latency comes first. A step is short, and the pause after it is at
+least as long. The shell extends the pause while processes compete for the cores.
+
+While the cluster is saturated, publications wait anyway, and only the end of the copy brings relief. The work is then
+*urgent*: a step is long, and the next one follows as soon as the pending events are handled.
+"""
+
+from cluster.messages import Again, Peer
+
+STEP_US = 1000
+"""The CPU time for one step, in microseconds, chosen so that a publication waits at most 2 ms."""
+URGENT_STEP_US = 20_000
+"""The CPU time for one step of urgent work. It is about as long as a saturated process spends on other work between."""
+LATE_US = 15_000
+"""A step that follows the previous one after more than this many microseconds was delayed by other work."""
+LATE_SHARE = 0.25
+"""The fraction of such a delay that the step gains, so that a load that rises during the copy cannot starve it."""
+
+
+class BackgroundPace:
+    """The length of a matcher's steps and pauses."""
+
+    def __init__(self) -> None:
+        self.is_urgent = False
+        """Whether the cluster was saturated when the latest view change began."""
+        self._paused_us = 0  # when the last step began if it has left work to do, or else 0
+
+    def budget_us(self, now_us: int) -> int:
+        """Return the CPU time for a step that begins now."""
+        paused_us, self._paused_us = self._paused_us or now_us, 0
+        if self.is_urgent:
+            return URGENT_STEP_US
+        late_us = max(now_us - paused_us - LATE_US, 0)
+        return min(STEP_US + int(LATE_SHARE * late_us), URGENT_STEP_US)
+
+    def pause(self, now_us: int, receivers: tuple[Peer, ...]) -> Again:
+        """Return the request for another step. `receivers` are the matchers for which that step has more data."""
+        self._paused_us = now_us
+        return Again(rest=True, is_urgent=self.is_urgent, receivers=receivers)
