@@ -33,7 +33,7 @@ from actors.tools.demo import city as demo_city
 from actors.tools.demo.growth import EAGER, Growth
 from actors.tools.demo.oracle import Oracle, Source
 from actors.tools.demo.tally import DeliveryComparison, DeliveryTally, verify
-from cluster.config import ClientPort, Config, StoreSettings, Timing, load_config
+from cluster.config import ClientPort, Config, RebalancingSettings, StoreSettings, Timing, load_config
 from cluster.config.logs import LogSettings
 from cluster.errors import KittiwakeError, RejectedError
 from cluster.helpers.files import exists
@@ -284,6 +284,7 @@ def demo_config() -> Config:
         data_directory=str(local.directory.with_name("demo")),
         client_port=ClientPort(host="127.0.0.1", port=0),
         processes=EAGER,
+        rebalancing=RebalancingSettings(automatic=False),  # or it would add a worker instead of splitting
         timing=PATIENT,
         log=LogSettings(level="error"),  # the demo reports the changes and any lost process itself
     )
