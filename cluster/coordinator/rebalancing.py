@@ -11,13 +11,13 @@ run starts after growth, on request, or when one connection point stays overload
 repeats. Nothing is persisted: after an operation, a recovery or a takeover, the load is measured again.
 
 Each machine is balanced separately, and load crosses machines only if their means differ. Such moves disconnect MQTT
-clients, and a load balancer decides where they return, so the moves within a machine must not depend on them.
+clients, and a load balancer decides where they return, so a machine is levelled even if they fail.
 
 *Fixed* clients cannot be moved (see FIXED). A slot is *hot* if they, or a single client, cause most of its overload.
 """
 
 import contextlib
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from statistics import fmean
 from typing import Any
@@ -101,13 +101,38 @@ def plan_shares(
 def plan_between(
     machines: list[tuple[int, ...]], measured: Mapping[int, LoadMeasured], busy: Mapping[int, float], *limits: float
 ) -> dict[int, list[Share]]:
-    """Return what `plan_shares` would plan if each machine's slots were level already."""
+    """Return the shares that even out the machines' means.
+
+    Each slot of a donating machine gives the same fraction of its load. With equal amounts, a new slot would have to
+    give away clients that it has yet to receive, and these would move twice.
+    """
     mean_loads, mean_busy, hot = dict[int, LoadMeasured](), dict[int, float](), hot_slots(measured)
-    for slots in filter(None, (set(machine).difference(hot) for machine in machines)):
+    groups = [slots for machine in machines if (slots := [slot for slot in machine if slot not in hot])]
+    for slots in groups:
         load, noise = fmean(measured[slot].load for slot in slots), fmean(measured[slot].noise for slot in slots)
         mean_loads |= dict.fromkeys(slots, LoadMeasured(0, 0, load, 0, noise / len(slots) ** 0.5))
         mean_busy |= dict.fromkeys(slots, fmean(busy[slot] for slot in slots))
-    return plan_shares(mean_loads, mean_busy, *limits)
+    if_level, shares = plan_shares(mean_loads, mean_busy, *limits), dict[int, list[Share]]()
+    for slots in groups:
+        if planned := [share for slot in slots for share in if_level.get(slot, ())]:
+            shares |= _in_proportion(planned, {slot: measured[slot].load for slot in slots})
+    return shares
+
+
+def _in_proportion(shares: list[Share], loads: Mapping[int, float]) -> dict[int, list[Share]]:
+    """Divide shares among donors in proportion to their loads, so that each donor has as few takers as possible."""
+    wanted, single = defaultdict[int, float](float), max(share.single for share in shares)
+    for share in shares:
+        wanted[share.taker] += share.load
+    fraction, divided = sum(wanted.values()) / sum(loads.values()), dict[int, list[Share]]()
+    for donor, load in loads.items():
+        left = fraction * load
+        for taker in wanted:
+            if amount := min(left, wanted[taker]):
+                divided.setdefault(donor, []).append(Share(taker, amount, single))
+                left -= amount
+                wanted[taker] -= amount
+    return divided
 
 
 def plan_filling(measured: Mapping[int, LoadMeasured]) -> dict[int, list[Share]]:
@@ -329,7 +354,9 @@ class Rebalancing:
         for slots in machines:
             on_machine = {slot: measured[slot] for slot in slots}
             for donor, planned in plan_shares(on_machine, busy, tolerance, deviations).items():
-                shares.setdefault(donor, []).extend(planned)
+                # All slots of the machine lose the same fraction to other machines, and so does their difference.
+                staying = 1 - sum(share.load for share in shares.setdefault(donor, [])) / measured[donor].load
+                shares[donor] += [msgspec.structs.replace(share, load=staying * share.load) for share in planned]
         return shares
 
     def _replace_overloaded(self, busy: Mapping[int, float]) -> bool:

@@ -678,3 +678,10 @@ def test_devices_do_not_reconnect_because_they_have_more_backlog_left(monkeypatc
     assert [one.text for one in model.said if isinstance(one, Log)] == [
         "rebalancing moved 36 clients; no more are disconnected while a backlog drains"
     ]
+
+
+def test_one_worker_fills_seven_on_three_machines_in_one_round():
+    model = Model(8, hosts="abcabcab")
+    model.add(800, 10, disruption=RESUMES)
+    moves = model.rebalance(plan=True)["moves"]
+    assert sorted((one["from"], one["to"], one["clients"]) for one in moves) == [(0, to, 100) for to in range(1, 8)]
