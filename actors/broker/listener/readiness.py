@@ -29,6 +29,8 @@ GRACEFUL = b"leaving=404"
 """The query that changes the status of a leaving machine to 404. HAProxy then keeps the machine's connections open."""
 EXPECTING, EXPECT_S = "expecting", 5.0
 """A machine that expects moving clients reports a higher weight for this long, in reply to HAProxy's agent check."""
+EXPECTING_FACTOR = 5
+"""How much higher that weight is. It is moderate, because other clients that connect meanwhile are attracted too."""
 REQUEST_BYTES = 8192
 REQUEST_S = 2.0
 REQUESTS_MAX = 256
@@ -100,10 +102,15 @@ class Readiness:
                 return state
         return self._state
 
+    def _weight(self) -> int:
+        """Return the machine's weight, with which all connection points get equally many clients."""
+        points = max(len(self._siblings.names_of(f"{self._address} {READY}")), 1)
+        return points * (EXPECTING_FACTOR if self._siblings.is_announced(f"{self._address} {EXPECTING}") else 1)
+
     def _response(self, request: bytes) -> bytes:
         method, target, *_ = *request.partition(b"\n")[0].split(), b"", b""
-        if method == b"WEIGHT":  # moderate, because other clients that connect meanwhile are attracted too
-            return b"500%\n" if self._siblings.is_announced(f"{self._address} {EXPECTING}") else b"100%\n"
+        if method == b"WEIGHT":
+            return b"%d%%\n" % (100 * self._weight())
         path, _, query = target.partition(b"?")
         if path != b"/ready" or query not in (b"", GRACEFUL):
             status, text = HTTPStatus.BAD_REQUEST, "this port answers only /ready"

@@ -249,6 +249,22 @@ async def test_haproxy_prefers_the_machine_that_expects_clients(tmp_path, monkey
             pytest.fail(f"the clients are spread evenly: {counts}")
 
 
+@conversation
+async def test_the_weight_of_a_machine_follows_its_number_of_connection_points():
+    async def weight():
+        reader, writer = await asyncio.open_connection(LOOPBACK, cluster.config.client_port.ready_port)
+        with contextlib.closing(writer):
+            writer.write(b"WEIGHT\n\n")
+            return await reader.readline()
+
+    async with shared_cluster(3) as cluster:
+        assert await weight() == b"300%\n"
+        cluster.shells[Peer(CONNECTION_POINT, 2)].clients.suspend("leaving")
+        assert await weight() == b"200%\n"
+        cluster.shells[Peer(CONNECTION_POINT, 1)].clients.expect(1, [])
+        assert await weight() == b"1000%\n"
+
+
 @pytest.mark.full
 @conversation
 async def test_clients_behind_haproxy_lose_nothing_when_connection_points_leave_and_die(tmp_path):
