@@ -140,7 +140,7 @@ class Load(Utilization, frozen=True, tag="load"):
     """Like `utilization`, but without the busy time that larger batches would save. The layer's other triggers follow.
 
     Saturated workers or connection points hide their demand. They keep their number while that may be a spike, and
-    then grow to eight, or to twice as many, in one step.
+    then grow to eight, or to twice as many, in one step. That wait counts towards `upscale_delay_s`.
 
     target: the desired load of a slice or worker, as a fraction of its capacity.
     min: the load below which the layer shrinks. Defaults to target * (1 - tolerance.down).

@@ -4,6 +4,8 @@ Each stage reads the proposed size from a `_Trace` and records its result there.
 layer may have. A *floor* is the size that is needed whatever the load, and `slo` the size that an objective asks for.
 """
 
+import math
+
 import msgspec
 
 from autoscaler.decision import LayerDecision, Proposal, Stage
@@ -20,8 +22,9 @@ from autoscaler.policy import (
 from autoscaler.stages.gates import gate
 from autoscaler.stages.guards import GrowthLimit, caught_up
 from autoscaler.stages.rates import Delay, Peaks, Rates, Rise, Stabilization
-from autoscaler.stages.triggers import Scene, busy_in, propose, useful_points
+from autoscaler.stages.triggers import Scene, busy_in, needs_leap, propose, useful_points
 from cluster.messages import CONNECTION_POINT
+from cluster.metrics.load import BRIEF, LASTING, RECURRING
 
 FLOORS = (ConnectionCount, MemoryUse, Ratio)
 """Triggers that set a minimum size independently of the load."""
@@ -43,6 +46,7 @@ class LayerMachine:
         self._delay = Delay(policy)
         self._rates = Rates(policy)
         self._misses = 0  # consecutive evaluations in which a trigger lacked its signals
+        self._saturated_since_s = math.inf  # the first of the successive evaluations that have found saturation
         self._min_size = policy.min_size
         self.ratios = [trigger for trigger in policy.triggers if isinstance(trigger, Ratio)]
         self.wanted = 0
@@ -54,6 +58,7 @@ class LayerMachine:
             self._rates.changed(now_s, by)
             self._stabilization.changed(now_s, size, by)
             self._delay.reset()
+            self._saturated_since_s = math.inf
 
     def decide(
         self, now_s: float, scene: Scene, ahead: float | None, scheduled: int | None, limit: GrowthLimit | None
@@ -85,7 +90,7 @@ class LayerMachine:
         self._apply_tolerance(trace, floor)
         self._apply_factor(trace)
         self.wanted = min(max(trace.rounded, least), most)
-        self._prevent_flapping(trace, now_s)
+        self._prevent_flapping(trace, now_s, self._needed_since_s(now_s, scene))
         self._follow_other_layers(trace, scene, limit)
         wanted = min(max(trace.rounded, least), most)
         reason = f"min_replicas {policy.min_replicas}, max_replicas {policy.max_replicas}"
@@ -111,10 +116,20 @@ class LayerMachine:
             why_not_less=less,
         )
 
-    def _prevent_flapping(self, trace: _Trace, now_s: float) -> None:
+    def _needed_since_s(self, now_s: float, scene: Scene) -> float:
+        """Return when the saturation began if it now calls for the large step, and otherwise infinity.
+
+        That step has already waited to rule out a spike. The policy's delay has the same purpose, so the two overlap.
+        """
+        is_saturated = scene.history.last.saturation in (BRIEF, RECURRING, LASTING)
+        self._saturated_since_s = min(self._saturated_since_s, now_s) if is_saturated else math.inf
+        leaps = self._layer == CONNECTION_POINT and self._policy.has_load_trigger and needs_leap(scene)
+        return self._saturated_since_s if leaps else math.inf
+
+    def _prevent_flapping(self, trace: _Trace, now_s: float, needed_since_s: float) -> None:
         wanted = self._stabilization.apply(now_s, trace.size, trace.rounded)
         trace.step("stabilisation", wanted, self._describe_windows(now_s))
-        wanted, left_s = self._delay.apply(now_s, trace.size, trace.rounded)
+        wanted, left_s = self._delay.apply(now_s, trace.size, trace.rounded, needed_since_s)
         trace.step("delay", wanted, f"{left_s:.0f} s more in this direction" if left_s else "held long enough")
         wanted = trace.ladder.away(self._rates.apply(now_s, trace.size, trace.rounded))
         trace.step("rate", wanted, "changes within the periods of behavior")

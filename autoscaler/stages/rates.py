@@ -173,14 +173,19 @@ class Delay:
         self._direction = 0
         self._since_s = 0.0
 
-    def apply(self, now_s: float, size: int, wanted: int) -> tuple[int, float]:
-        """Return `size` and the remaining seconds while the delay lasts, and afterwards `wanted` and 0."""
+    def apply(self, now_s: float, size: int, wanted: int, needed_since_s: float = math.inf) -> tuple[int, float]:
+        """Return `size` and the remaining seconds while the delay lasts, and afterwards `wanted` and 0.
+
+        Args:
+            needed_since_s: Since when growth is now known to have been needed, although it was not proposed yet.
+        """
         direction = (wanted > size) - (wanted < size)
         if direction != self._direction:
             self._direction, self._since_s = direction, now_s
         if not direction:
             return size, 0.0
-        left = (self._up_s if direction > 0 else self._down_s) - (now_s - self._since_s)
+        due_s = min(self._since_s, needed_since_s) + self._up_s if direction > 0 else self._since_s + self._down_s
+        left = due_s - now_s
         return (size, left) if left > 1e-9 else (wanted, 0.0)
 
     def reset(self) -> None:

@@ -157,8 +157,7 @@ def propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) -> 
     proposal = _propose(trigger, layer, policy, scene)
     if layer != CONNECTION_POINT or proposal.wanted is None:
         return proposal
-    loads = [one.useful_share or 0.0 for one in scene.history.last.of(layer)]
-    if isinstance(trigger, Load) and must_leap(scene.history.last.saturation, loads):
+    if isinstance(trigger, Load) and needs_leap(scene):
         reason = "connection points stay saturated, which hides the demand"
         return msgspec.structs.replace(proposal, wanted=float(leap(scene.sizes[layer])), reason=reason)
     if isinstance(trigger, OF_LOAD):
@@ -170,6 +169,12 @@ def propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) -> 
     if proposal.wanted <= most:
         return proposal
     return msgspec.structs.replace(proposal, wanted=float(most), reason=f"{proposal.reason}; {why}")
+
+
+def needs_leap(scene: Scene) -> bool:
+    """Return whether the connection points have been saturated for so long that they need the large step."""
+    last = scene.history.last
+    return must_leap(last.saturation, [one.useful_share or 0.0 for one in last.of(CONNECTION_POINT)])
 
 
 def partitions_wanted(trigger: Trigger, scene: Scene) -> Proposal | None:

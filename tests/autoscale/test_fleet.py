@@ -168,3 +168,13 @@ def test_a_wave_costs_little_more_than_it_must(policy):
     outcome = Fleet(policy).play("wave")
     assert outcome.oracle_ratio <= 1.5
     assert outcome.turns == 1
+
+
+def test_a_policy_counts_the_saturation_towards_its_delay():
+    def large_step_s(delay_s):
+        workers = replace(WORKERS.layers.worker, upscale_delay_s=delay_s)
+        outcome = Fleet(replace(WORKERS, layers=replace(WORKERS.layers, worker=workers))).play("step", until_s=30)
+        assert sizes_of(outcome) == [1, 8]
+        return outcome.sizes[1][0]
+
+    assert large_step_s(4) == large_step_s(8) < large_step_s(20)
