@@ -163,6 +163,7 @@ def formats():
     # Earlier releases ignore the last fields of a session's and the coordinator's state, so each is a format too.
     last = SavedState.__struct_fields__.index("retries")
     state, retries = re.split(rf"\n(?=  {last}\?)", describe_types(state=SavedState)[0])
+    retries, carried = retries.rsplit("\n", 1)
     last = SavedState.__struct_fields__.index("retransmitted")
     retries, retransmitted = re.split(rf"\n(?=  {last}\?)", retries)
     retries, default_expiry, takes_originals = retries.rsplit("\n", 2)
@@ -203,6 +204,7 @@ def formats():
         Format("default-expiry", 1, [default_expiry.strip()]),
         Format("originals", 1, [*originals, takes_originals.strip()]),
         Format("retransmissions", 1, [retransmitted.strip()]),
+        Format("carried-queues", 1, [carried.strip()]),
         Format("share-within", 2, [share_within.strip()]),
         Format("deleted-sessions", 1, [deleted_sessions.strip()]),
         Format("map-quantities", 1, [map_quantities.strip()]),

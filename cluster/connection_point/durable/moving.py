@@ -119,6 +119,6 @@ def take_over(
         if len(remaining) < len(numbers):
             session.settlement.narrow(entry, columns.pack(columns.UINT32, remaining))
     session.settlement.narrow_all(session.redelivered_for)
-    if entries:
-        session.usage.shared.keep_all()
+    if entries and session.usage.shared.keep_all(has_moved_queues=True):
+        session.usage.carried_upto = state.next_position - 1
     session.save()

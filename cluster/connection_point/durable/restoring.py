@@ -6,7 +6,7 @@ from cluster.config import Durable, Flow
 from cluster.connection_point.durable.entries import HeldMessage, OwedNotification
 from cluster.connection_point.durable.formats import references_in
 from cluster.connection_point.durable.session import DurableSession
-from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
+from cluster.connection_point.durable.state import CARRIED, SavedState, decode_deliveries, decode_state
 from cluster.connection_point.durable.usage import SharedUsage
 from cluster.connection_point.journal import ASIDE, Journal, Recovered, SavedSession
 from cluster.connection_point.queue.interface import HeldSubscription
@@ -29,7 +29,7 @@ def restore_sessions(
         _restore_progress(session, saved, state)
         sessions.append(session)
     usage.messages.collect_orphans()
-    usage.keep_all()
+    usage.keep_all(has_moved_queues=any(one.upto < one.usage.carried_upto for one in sessions))
     return sessions
 
 
@@ -42,6 +42,7 @@ def _restore_settings(session: DurableSession, saved: SavedSession, state: Saved
     session.takes_originals = state.takes_originals
     session.mqtt = state.mqtt
     session.context = state.context
+    session.usage.carried_upto = state.carried_upto
     if state.arriving is not None:
         session.residence.arrive(*state.arriving)
     elif state.frozen_to is not None:
@@ -100,6 +101,9 @@ def _restore_progress(session: DurableSession, saved: SavedSession, state: Saved
     if saved.deliveries:
         counts = decode_deliveries(saved.deliveries)
         progress.deliveries = {position: count for position, count in counts.items() if position in queue.entries}
+        if CARRIED in counts:
+            session.usage.carried_upto, progress.has_unsaved_counts = queue.next - 1, True
+            session.save()
     if state.retries:
         progress.retries = {position: retry for position, retry in state.retries.items() if position in queue.entries}
     session.settlement.narrow_all(session.redelivered_for)

@@ -516,6 +516,7 @@ class DurableSession(SessionQueue):
             context_retained=sorted(self.context_retained),
             digests=self.publishers.digests,
             moved=self.marks is not None,
+            carried_upto=self.usage.carried_upto,
         )
         if reservations.serving:
             state.places, state.retransmitted = reservations.saved_ranges(), reservations.retransmitted()

@@ -54,6 +54,7 @@ class SavedState(msgspec.Struct, array_like=True):
     default_expires_s: int = 3600  # the broker's default for `expires_s`; the releases that did not save it had an hour
     takes_originals: bool = False  # `DurableSession.takes_originals`
     retransmitted: Retransmitted = {}  # for the subscriptions in `places`
+    carried_upto: int = 0  # `SessionUsage.carried_upto`
 
     def expiry_under(self, default_s: int) -> int:
         """Return the session's `expires_s`. An SDK session that has the default follows it when it is raised."""
@@ -73,4 +74,6 @@ class SavedState(msgspec.Struct, array_like=True):
 
 decode_state = msgspec.msgpack.Decoder(SavedState).decode
 decode_deliveries = msgspec.msgpack.Decoder(dict[int, int]).decode
-"""Decodes {queue position: delivery count}. Stored counts can have the key 0, which is no position and is ignored."""
+"""Decodes {queue position: delivery count}."""
+CARRIED = 0
+"""Up to 0.26, this key among the stored delivery counts marked a queue that had moved. It is no position."""

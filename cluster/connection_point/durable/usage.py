@@ -45,15 +45,22 @@ class SharedUsage:
     def is_far_over(self) -> bool:
         return self.messages.bytes > with_reserve(self.limit)
 
-    def keep_all(self) -> None:
-        """Extend the limit if a move or a start has brought more, until the queues are within the setting again.
+    def keep_all(self, *, has_moved_queues: bool) -> bool:
+        """Extend the limit to what a move or a start has brought, until the queues are within the setting again.
 
-        The limit doubles, so that the next publications evict nothing either. Further moves do not double it again.
+        Returns whether the queues exceed the setting.
+
+        Args:
+            has_moved_queues: Double the limit, so that the next publications evict nothing for the queues of another
+                connection point. Further moves do not double it again. The connection point's own queues get no such
+                space: they exceed the limit a little whenever publishers wait for it, and so at any crash meanwhile.
         """
         setting = self._config.total_bytes
-        if self.messages.bytes > setting:
-            self._extended_from = setting
-            self.limit = max(self.limit, 2 * setting, self.messages.bytes)
+        if self.messages.bytes <= setting:
+            return False
+        self._extended_from = setting
+        self.limit = max(self.limit, self.messages.bytes, 2 * setting if has_moved_queues else setting)
+        return True
 
     def adjust(self) -> None:
         """Let the limit follow the setting. Call every second, and after a reload."""
@@ -69,12 +76,14 @@ class SharedUsage:
 class SessionUsage:
     """One session's part of the `SharedUsage`."""
 
-    __slots__ = ("_number", "messages", "shared")
+    __slots__ = ("_number", "carried_upto", "messages", "shared")
 
     def __init__(self, shared: SharedUsage, number: int) -> None:
         self.shared = shared
         self.messages = shared.messages
         self._number = number
+        self.carried_upto = 0
+        """The last queue position that the session brought along, if its move exceeded the limit; otherwise 0."""
 
     def hold(self, entries: Entries) -> None:
         """Count notifications that one of the session's queues has taken."""

@@ -280,6 +280,23 @@ def test_a_start_deletes_nothing_of_queues_that_were_carried_beyond_the_limit():
     assert home.room.messages.bytes <= home.room.limit
 
 
+def test_a_queue_that_was_carried_before_an_upgrade_keeps_its_space_until_it_is_read():
+    home = Home()
+    home.session.push(chunk(1, 100))
+    home.journal.write(SaveDeliveries(home.session.number, msgpack.packb({0: 7000})))
+    home.sync()
+    home.config = Durable(total_bytes=(setting := home.room.messages.bytes - 1))
+    for _ in range(2):
+        home.crash()
+        assert home.room.limit == 2 * setting
+        home.sync()
+    home.session.push(chunk(101, 110))
+    home.session.settlement.shrink(setting)
+    home.sync()
+    home.crash()
+    assert setting < home.room.limit == home.room.messages.bytes < 2 * setting
+
+
 @simulated
 async def test_a_restart_of_a_full_connection_point_adds_no_budget():
     async with LocalCluster(config=CONFIG) as local:
@@ -288,6 +305,26 @@ async def test_a_restart_of_a_full_connection_point_adds_no_budget():
         await until(lambda: local.status()["recovered"] == 1)
         await send(local, "forgotten-0", 100)
         assert 0.9 * TOTAL < gauge(local, "durable_bytes") <= TOTAL
+
+
+@simulated
+async def test_a_restart_while_publishers_wait_for_the_limit_adds_no_budget():
+    async with LocalCluster(config=CONFIG) as local:
+        for name in ("a", "b"):
+            async with local.connect() as client:
+                await client.subscribe(f'to == "{name}"', group=name, **GROUP)
+        await send(local, "a", 100)
+        sending = asyncio.create_task(send(local, "b", 250))
+        await asyncio.sleep(3)
+        assert gauge(local, "durable_bytes") > TOTAL
+        crash(local, HOME)
+        await until(lambda: local.status()["recovered"] == 1)
+        await asyncio.sleep(5)
+        assert gauge(local, "durable_bytes") < 1.02 * TOTAL
+        async with local.connect() as client:
+            assert await read(await client.subscribe('to == "a"', group="a", **GROUP), 100) == list(range(100))
+        await sending
+        assert gauge(local, "dropped") == 0
 
 
 @simulated
