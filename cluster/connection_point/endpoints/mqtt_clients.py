@@ -25,7 +25,7 @@ from cluster.connection_point.endpoints.forwarded_clients import (
 )
 from cluster.connection_point.endpoints.turns import Turns
 from cluster.connection_point.endpoints.unread_pings import PINGRESP, UnreadPings
-from cluster.connection_point.endpoints.uploads import Sender, Uploads
+from cluster.connection_point.endpoints.uploads import SpoolingSender, Uploads
 from cluster.connection_point.migration.moved_login import MovedLogin
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions, record_sent, unhindered_session
 from cluster.connection_point.mqtt.system_topics import SystemTopics
@@ -169,7 +169,7 @@ class MqttClients:
                 self._sweep.rest(endpoint.connection.number)
 
 
-class MqttEndpoint(Sender):
+class MqttEndpoint(SpoolingSender):
     """Connects one client's `MqttConnection` to its socket and to the connection point that has its session."""
 
     __slots__ = (

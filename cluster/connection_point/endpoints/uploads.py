@@ -76,15 +76,6 @@ class Sender(SocketEndpoint):
     def is_ready(self) -> bool:
         """Whether the socket would be read, and the incomplete packet could then be handled."""
 
-    @property
-    def can_spool(self) -> bool:
-        """Whether the endpoint passes its reads to `Uploads.divert` while its connection is in `Uploads.spooled`."""
-        return False
-
-    def unspooled(self, data: bytes) -> None:
-        """Handle the bytes that were diverted. The frames that result must wait for the next flush."""
-        raise NotImplementedError
-
     @abstractmethod
     def has_unhandled(self, size: int) -> bool:
         """Return whether a whole packet of this size may still be outside every publish window."""
@@ -96,6 +87,21 @@ class Sender(SocketEndpoint):
     @abstractmethod
     def time_out(self, reason: str) -> None:
         """Disconnect the client, which may then return."""
+
+
+class SpoolingSender(Sender):
+    """A sender that passes its reads to `Uploads.divert` while its connection is in `Uploads.spooled`."""
+
+    __slots__ = ()
+
+    @property
+    @abstractmethod
+    def can_spool(self) -> bool:
+        """Whether the incomplete packet may go to the spool."""
+
+    @abstractmethod
+    def unspooled(self, data: bytes) -> None:
+        """Handle the bytes that were diverted. The frames that result must wait for the next flush."""
 
 
 class Stage(Enum):
@@ -127,6 +133,7 @@ class Upload:
 class Spooled:
     """The diverted bytes of an upload. They can go on beyond its end."""
 
+    sender: SpoolingSender
     spool: Spool
     size: int = 0
     overflow: bytes = b""
@@ -200,13 +207,15 @@ class Uploads:
 
     def _begin_spooling(self, upload: Upload) -> bool:
         """Send an upload to the spool if it would take the pool beyond half. Return whether it goes there."""
-        number, pool = upload.sender.connection.number, self._reservations
-        if self.spool is None or not upload.sender.can_spool or number in self.spooled:
+        sender, number, pool = upload.sender, upload.sender.connection.number, self._reservations
+        if self.spool is None or number in self.spooled:
+            return False
+        if not isinstance(sender, SpoolingSender) or not sender.can_spool:
             return False
         fits = not pool.waiting and 2 * (pool.reserved + self._credit.pool_bytes + upload.cost) <= pool.limit
         if fits or not self.spool.add(number):
             return False
-        upload.stage, self.spooled[number] = Stage.SPOOLING, Spooled(self.spool)
+        upload.stage, self.spooled[number] = Stage.SPOOLING, Spooled(sender, self.spool)
         return True
 
     def divert(self, number: int, data: bytes) -> None:
@@ -244,17 +253,17 @@ class Uploads:
         self._begin_part(upload)
         upload.sender.set_awaiting(False)
         if (number := upload.sender.connection.number) in self.spooled:
-            self._unspool(number, upload.sender)
+            self._unspool(number)
 
-    def _unspool(self, number: int, sender: Sender) -> None:
+    def _unspool(self, number: int) -> None:
         spooled = self.spooled.pop(number)
         data = spooled.spool.read(number)
         spooled.spool.discard(number)
         if data is None:
             self.remove(number)
-            sender.time_out("its packet could not be read back from the temporary file")
+            spooled.sender.time_out("its packet could not be read back from the temporary file")
         else:
-            sender.unspooled(data + spooled.overflow)
+            spooled.sender.unspooled(data + spooled.overflow)
 
     def _begin_part(self, upload: Upload) -> None:
         upload.part_began_ms, upload.missing_before_part = self._clock.now_ms, upload.missing
