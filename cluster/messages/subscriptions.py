@@ -31,7 +31,11 @@ class GroupMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
     buckets: int | None = None
     """For a part of a condition, or a partition of a worker group: the buckets of the keys that it receives."""
     session: int = 0
-    """Tells the sessions of one client id apart, and stays the same in a move; 0 for a durable copy before its cut."""
+    """Identifies the member's session, because an old and a new session of one client id can both be members.
+
+    A session keeps this number when it moves. The connection point that receives a durable session learns the number
+    only at the end of the move. Until then it sends 0, which stands for any session of the client id.
+    """
     login_us: int = 0
     """The time of the session's latest login, or 0 if that is not known."""
 

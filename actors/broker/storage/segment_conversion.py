@@ -22,7 +22,7 @@ from cluster.connection_point.journal import Append, Journal, SaveBlock, Write
 BATCH_BYTES = 8 << 20
 """A transaction ends with the segment that reaches this size."""
 ROW_BYTES = 256
-"""What a segment counts as, in addition to its size."""
+"""Each segment adds this to its transaction's size besides its own bytes, which bounds the number of small ones."""
 _ARRAY_STARTS: Final = frozenset(bytes([one]) for one in (*range(0x90, 0xA0), 0xDC, 0xDD))  # in MessagePack
 
 type Select = Callable[[Table, str, str], Iterable[Row]]

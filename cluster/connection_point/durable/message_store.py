@@ -35,11 +35,11 @@ BLOCK_BYTES = 64 << 10
 REWRITE_FRACTION = 4
 """A block is rewritten at once when this part of it is freed. All its rewrites then take three times its size."""
 REWRITE_AFTER_S = 3600
-"""A block with fewer freed messages is rewritten after this time."""
+"""The longest that a freed message waits for its block to be rewritten, however little of the block is freed."""
 REWRITE_BYTES_PER_S = 8 << 20
 """Bounds the time for which rewrites stop the event loop and delay a commit."""
-ROW_BYTES = 2048
-"""What a rewrite counts as in addition, which limits them to 4,096 a second."""
+REWRITE_OVERHEAD_BYTES = 2048
+"""Each rewrite takes this from `REWRITE_BYTES_PER_S` besides its block's size, so at most 4,096 happen in a second."""
 _NEW: Final = 0
 _FREED: Final = -1
 
@@ -207,7 +207,7 @@ class MessageStore:
             block.freed_bytes = 0
             block.messages = dict(block.messages.items())  # a dictionary never shrinks by itself
             self._journal.write(block.save())
-            budget -= block.held_bytes + ROW_BYTES
+            budget -= block.held_bytes + REWRITE_OVERHEAD_BYTES
 
     def restore(self, blocks: Iterable[SaveBlock]) -> dict[int, HeldMessage]:
         """Load the stored blocks, and return their messages by number.

@@ -119,7 +119,7 @@ def test_readers_that_return_one_by_one_rewrite_their_block_a_few_times():
 
 
 def test_rewrites_are_spread_over_time(monkeypatch):
-    monkeypatch.setattr(message_store, "REWRITE_BYTES_PER_S", 3 * message_store.ROW_BYTES)
+    monkeypatch.setattr(message_store, "REWRITE_BYTES_PER_S", 3 * message_store.REWRITE_OVERHEAD_BYTES)
     sessions = Sessions(2)
     for first in range(0, 14, 2):
         sessions.all[0].push(chunk(first, 1))
