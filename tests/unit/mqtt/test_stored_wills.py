@@ -3,7 +3,7 @@
 import pytest
 
 from cluster.connection_point.notes import is_note
-from cluster.messages import DISK_FULL, ClientClosed, ClientConnected, ClientPassable, PassClient, WritesWait
+from cluster.messages import DISK_FULL, ClientClosed, ClientConnected, ClientPassable, Log, PassClient, WritesWait
 from cluster.mqtt.packets import ConnackPacket, ConnectPacket, DisconnectPacket, Properties, Will
 from tests.support.mqtt.site import PERSISTENT, Site
 from tests.support.mqtt.stepped_broker import Broker
@@ -81,6 +81,18 @@ def test_clean_sessions_log_in_while_the_disk_is_full_and_their_wills_are_stored
     broker.say(brief, DisconnectPacket())
     broker.free_disk()
     assert wills_after_a_crash(broker) == [b"early", b"late"]
+
+
+def test_a_crash_loses_a_will_that_a_full_disk_kept_from_being_stored_as_the_log_has_warned():
+    broker, instructions = watched(), []
+    broker.login("early", will=will(b"early"))
+    broker.fill_disk()
+    broker.assembly.instruct = lambda _, given: instructions.extend(given) or given
+    assert broker.got(broker.login("late", will=will(b"late")), ConnackPacket)
+    (warning,) = (one.text for one in instructions if isinstance(one, Log) and "will not stored yet" in one.text)
+    assert "client 'late'" in warning
+    del broker.assembly.unsynced  # the next process finds space
+    assert wills_after_a_crash(broker) == [b"early"]
 
 
 def test_a_persistent_login_waits_for_its_will_although_the_disk_fills_meanwhile():
