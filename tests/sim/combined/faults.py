@@ -63,7 +63,7 @@ class Faults:
             kinds |= workload.faults
         self.kinds = {name: fault for name, fault in kinds.items() if name in run.features}
         self._begun = run.features & {"moves"}
-        self._points_lost = []  # when connection points have crashed
+        self._points_lost = []  # each connection point that has crashed, and when
         self._relays_lost = []  # the two slots, the beginning and the end of each loss
         self._recoveries = []  # the beginning and end of each
         self.network.on_instruction.append(self._note_recovery)
@@ -126,7 +126,7 @@ class Faults:
             lost = assembly.lose(peer) if hasattr(assembly, "lose") else [(peer, assembly.incarnations[peer])]
             run.has_cuts |= any(one.layer == CONNECTION_POINT for one, _ in lost)
             run.upheavals += [run.now for one, _ in lost if one.layer not in (MATCHER, EXIT_POINT)]
-            self._points_lost += [run.now for one, _ in lost if one.layer == CONNECTION_POINT]
+            self._points_lost += [(one, run.now) for one, _ in lost if one.layer == CONNECTION_POINT]
             for one, incarnation in lost:
                 if assembly.incarnations.get(one) == incarnation:  # the coordinator may have reacted to the first
                     self.network.crash(one)
@@ -144,9 +144,9 @@ class Faults:
         """Return whether a message was waiting for its acknowledgement during a recovery, which retransmits it."""
         return any(message.answered >= begin and message.sent <= end for begin, end in self._recoveries)
 
-    def has_lost_point(self, since, until):
-        """Return whether a connection point has crashed in this period."""
-        return any(since <= at <= until for at in self._points_lost)
+    def has_lost_point(self, since, until, peer=None):
+        """Return whether this connection point, or else any, has crashed in this period."""
+        return any(since <= at <= until and peer in (one, None) for one, at in self._points_lost)
 
     def has_lost_relays(self, slot, since, until):
         """Return whether the messages between this connection point and another were lost in this period."""

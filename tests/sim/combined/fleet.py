@@ -5,13 +5,14 @@
 * Without a cut, a plain TCP device is never disconnected, and a clean subscriber only by scaling.
 * A durable session never gets a will twice without a mark, and never for a connection that is still open.
 * The will is published if the device stays away, and not if a move or a crash disconnected it and it returns. Without a
-  cut, it is also published if the device dies and returns. A clean session is admitted while the disk is full, so a
-  crash loses its will until the disk has space again. If lost relays delay a will for longer than the next CONNACK
-  waits, the broker may drop the will, and must log that.
+  cut, it is also published if the device dies and returns. A clean session is admitted while the disk is full, so the
+  crash of its connection point loses its will until the disk has space again. If lost relays delay a will for longer
+  than the next CONNACK waits, the broker may drop the will, and must log that.
 """
 
 import asyncio
 import json
+import re
 from collections import Counter
 from itertools import pairwise
 from math import inf
@@ -27,6 +28,7 @@ from tests.sim.combined.roles import BOSS, Login, Rights
 
 WILL_HOLD_S = 8
 ALL, SHARED, COUNTED = "fleet/+", "$share/all/fleet/+", "where/* then show count() as seen, last(n) as n/fleet/+"
+DROPPED = re.compile(r"will dropped: client '(?:\w+/)?(\w+)': the client has logged in again")
 
 
 class Fleet:
@@ -40,12 +42,12 @@ class Fleet:
             run.history[0].roles["fleet"], run.history[0].users["fleet"] = Rights(prefixes=("fleet/", "gone")), "fleet"
         self._members = [Member(self, f"f{at}") for at in range(run.rng.choice((1, 2, 3, 4)))]
         self.faults = {"fleet": lambda: run.rng.choice(self._members).interrupt()}
-        self.drops = []  # the time and text of each log line about a dropped will
+        self.drops = []  # the device, connection point and time of each will whose drop is logged
         run.network.on_instruction.append(self._record_drop)
 
-    def _record_drop(self, _, instruction):
-        if type(instruction) is Log and instruction.text.startswith("will dropped"):
-            self.drops.append((self.run.now, instruction.text))
+    def _record_drop(self, peer, instruction):
+        if type(instruction) is Log and (drop := DROPPED.match(instruction.text)):
+            self.drops.append((drop[1], peer, self.run.now))
 
     async def start(self):
         watcher = await self.run.client("undertaker", durable=True, max_deliver=10**6)
@@ -130,7 +132,7 @@ class Member(MqttClient):
         self._fleet, self.is_plain, self._qos = fleet, run.sometimes("plain", 0.7), run.rng.randrange(3)
         self.topics = run.rng.choice((None, None, ALL, ALL, ALL, SHARED, COUNTED)) if subscribes else None
         self.since, self.got, self._last, self._count, self._quitted = inf, set(), {}, None, []
-        self._unstored_until = {}  # by connection: when the disk of a clean session's will has space again
+        self._unstored = {}  # by connection: where a clean session's will waits for a full disk, and until when
         run.note(f"{name}: plain {self.is_plain}, persistent {self.is_persistent}, QoS {self._qos}, {self.topics}")
 
     def will(self):
@@ -142,7 +144,7 @@ class Member(MqttClient):
             self.since, self.got, self._last, self._count = inf, set(), {}, None
             connection = await self.connect()
             if not self.is_persistent:
-                self._unstored_until[connection] = run.network.full.get(connection.socket.peer, 0)
+                self._unstored[connection] = connection.socket.peer, run.network.full.get(connection.socket.peer, 0)
             is_certain = not run.has_outages and all(one.is_in for one in self.connections[-2:])
             is_due, had_session = had_session and self.is_persistent, self.is_persistent
             require(not is_certain or connection.is_resumed == is_due, f"noticed: {self.name} resumes: {not is_due}")
@@ -194,17 +196,20 @@ class Member(MqttClient):
             connection.socket.close()
 
     def _has_lost_will(self, connection):
-        """Return whether a crash has ended a connection whose will was still waiting for a full disk."""
-        was_unstored = connection.is_over and connection.ended <= self._unstored_until.get(connection, 0)
-        return was_unstored and self.run.faults.has_lost_point(connection.began, connection.ended)
+        """Return whether a connection point has crashed while the connection's will was waiting for its full disk."""
+        peer, until = self._unstored.get(connection, (None, 0))
+        was_unstored = connection.is_over and connection.ended <= until
+        return was_unstored and self.run.faults.has_lost_point(connection.began, connection.ended, peer)
 
     def outdated_wills(self):
         """Yield the wills that lost relays have delayed beyond the next CONNACK, and whose drop is logged."""
-        drops = [at for at, text in self._fleet.drops if f"/{self.name}'" in text]
+        drops = [(peer, at) for name, peer, at in self._fleet.drops if name == self.name]
         for one, following in pairwise(one for one in self.connections if one.is_in):
             has_waited = following.entered - following.began >= WAIT_MS / 1000 - TICK_S  # by a clock that ticks
             was_cut_off = self.run.faults.has_lost_relays(one.socket.peer.slot, following.began, following.entered)
-            if has_waited and was_cut_off and any(at >= following.entered for at in drops):
+            own = [(peer, at) for peer, at in drops if peer == one.socket.peer and at >= following.entered]
+            if has_waited and was_cut_off and own and not self._fleet.wills[one.will.payload]:
+                drops.remove(own[0])  # a line stands for one will
                 yield one.will.payload
 
     def verdicts(self):
