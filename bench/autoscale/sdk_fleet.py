@@ -6,6 +6,7 @@ any one comparison, and few pass all. The light devices and the subscribers of t
 
 import asyncio
 import contextlib
+import math
 from typing import Any
 
 import numpy as np
@@ -19,9 +20,8 @@ from cluster.client.streams import SubscriptionGroup
 
 DEVICES_EACH = 20
 """A publisher is a gateway, with the window and the queue of this many devices."""
-FILTER_CLIENTS = 4
-GROUP_FILTERS, PAUSE_S = 5000, 1
-"""The clients subscribe in groups of this size, with pauses, so that indexing the filters causes no growth."""
+CLIENT_FILTERS = 5000
+"""The filters of one subscriber, which is half of what a client may have by default."""
 SENSORS = [f"s{number}" for number in range(18)]
 SAMPLES = np.random.default_rng(1).integers(0, 1000, (1009, len(SENSORS)))
 """The sensors' values, through which each publisher cycles."""
@@ -97,19 +97,17 @@ class SdkFleet(Fleet):
         self._gateways = [Gateway(sdk, LIGHT_DEVICES + one) for one in range(devices // DEVICES_EACH)]
         super().__init__(mqtt, LIGHT_DEVICES, self._gateways)
         self._sdk, self._stack = sdk, contextlib.AsyncExitStack()
-        groups = max(filters // GROUP_FILTERS, FILTER_CLIENTS)
-        self._filters = [heavy_filters(filters // groups, one) for one in range(groups)]
-        self._matches: list[tuple[int, int, int]] = []  # group, publisher and number
+        clients = math.ceil(filters / CLIENT_FILTERS)
+        self._filters = [heavy_filters(filters // clients, one) for one in range(clients)]
+        self._matches: list[tuple[int, int, int]] = []  # subscriber, publisher and number
         self._readers: list[asyncio.Task[None]] = []
 
     async def open(self) -> None:
-        clients = [
-            await self._stack.enter_async_context(_client(self._sdk, f"filters-{one}")) for one in range(FILTER_CLIENTS)
-        ]
+        """Subscribe with pauses, so that indexing the filters causes no growth."""
         for place, (texts, _) in enumerate(self._filters):
-            group = await clients[place % FILTER_CLIENTS].subscribe_many(texts)
-            self._readers.append(asyncio.create_task(self._read(place, group)))
-            await asyncio.sleep(PAUSE_S)
+            client = await self._stack.enter_async_context(_client(self._sdk, f"filters-{place}"))
+            self._readers.append(asyncio.create_task(self._read(place, await client.subscribe_many(texts))))
+            await asyncio.sleep(1)
 
     async def _read(self, place: int, matches: SubscriptionGroup) -> None:
         async for one in matches:
