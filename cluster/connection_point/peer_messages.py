@@ -61,6 +61,7 @@ from cluster.messages import (
     Prepare,
     PrepareMove,
     PublishersFinished,
+    PutBack,
     Rebuild,
     Recover,
     ReferralQuotas,
@@ -158,7 +159,8 @@ class PeerMessages:
             self._resume(self._membership.view.epoch)
         match message:
             case Deliver():
-                parts.notification_intake.deliver(peer.slot, message)
+                if (divided := parts.notification_intake.deliver(peer.slot, message)) is not None:
+                    parts.out.append(PutBack(peer, *divided))
             case Acknowledge():
                 # A confirmation that dates from before the last recovery is ignored, here and for Changed. The recovery
                 # has resent the publication or the change, which is confirmed again.

@@ -1,7 +1,7 @@
 """The exit point merges the matchers' results, and releases each publication once, in its publisher's order.
 
 machine        the state machine: ordering, deduplication and view changes
-shares         combines the small batches of several access points
+shares         combines the small batches of several access points, and divides large ones
 shared_groups  picks one member of each shared subscription
 deliveries     builds one Deliver message per connection point
 join           merges the matchers' results with numpy

@@ -56,6 +56,7 @@ class Pending(msgspec.Struct, gc=False):
     """The numbers of matched, rejected and duplicate publications."""
     handed: int = 0
     """The part of `waits` that connection points owe. The run's delivery token is deleted when it reaches 0."""
+    is_continued: bool = False  # see `Run.is_continued`
 
 
 REFUSED_BEFORE = "it was rejected when first sent"

@@ -11,6 +11,9 @@ while the originals are in flight. Both reach the same exit point (`view/routing
 ordered and has no gaps, so the last released sequence per publisher instance identifies duplicates. Duplicates are
 acknowledged but not delivered. A batch that holds only device readings needs no state per publisher (`rounds.py`).
 
+Parts: a matcher may answer a costly batch in parts (`wire/parts.py`), each matcher in different ones. The results are
+divided until they agree. A round releases about ROUND_NS of work, for which a batch with many matches is divided too.
+
 Pacing: a release costs two lane messages for each receiving connection point. While one of these is saturated, rounds
 of readings wait until there are READINGS_PER_RECEIVER for each further receiver, but only until the next tick.
 
@@ -101,10 +104,16 @@ from cluster.messages import (
 )
 from cluster.view import View, view_of
 from cluster.view.routing import reroutes
+from cluster.wire.parts import boundary, divide_result
 from cluster.wire.rounds import are_readings, unpacked
 
 PUBLISHERS_MAX = 1_000_000
 """The limit above which idle publishers' deduplication state is evicted; about 1 KB per publisher."""
+ROUND_NS = 100_000_000
+"""The estimated work after which a round releases no further batch. It allows a million matches.
+
+A connection point has a fixed cost for each receiving client and message, so smaller parts would slow a large fan-out.
+"""
 READINGS_PER_RECEIVER = 24
 PACED_FROM = 2  # a lone reading does not wait, because its publisher may be waiting to send the next
 
@@ -118,6 +127,25 @@ class EpochStream:
     shares: dict[int, BatchShare] = field(default_factory=dict)  # the waiting batches, by first sequence number
     end: int | None = None
     """The sequence number just past the end of the stream, or None until it is known."""
+
+    def add(self, matcher: int, result: Result) -> None:
+        """Add a matcher's result. Where the matchers have divided a batch differently, the smaller part decides."""
+        count = sum([run.count for run in result.runs])
+        while (share := self.shares.get(result.sequence)) is not None and share.count < count:
+            head, result = divide_result(result, share.count)
+            share.add(matcher, head)
+            count -= share.count
+        if share is None:
+            share = self.shares[result.sequence] = BatchShare(result.expect, unpacked(result.runs), count)
+        elif share.count > count:
+            share = self.divide(result.sequence, count)
+        assert matcher in share.expect, f"matcher {matcher} answers, {sorted(share.expect)} were asked"
+        share.add(matcher, result)
+
+    def divide(self, sequence: int, count: int) -> BatchShare:
+        """Divide the share that starts at `sequence` after `count` publications, and return its head."""
+        self.shares[sequence], self.shares[sequence + count] = self.shares[sequence].divided(count)
+        return self.shares[sequence]
 
 
 class ExitPoint:
@@ -134,6 +162,8 @@ class ExitPoint:
         self._publishers: OrderedDict[PublisherKey, Publisher] = OrderedDict()  # least recently active first
         self._homes: set[int | None] = set()  # the values of `Run.home` that have occurred in the keys of `_publishers`
         self._gathered: list[BatchShare] = []  # complete and in order, to be released together
+        self._released_ns = 0  # the estimated work of this round's releases
+        self._behind: dict[tuple[int, int], None] = {}  # the streams that wait for a later round, in that order
         self._receivers: list[int] = []  # the connection points that the last round of several readings went to
         self._saturated: set[int] = set()  # those whose last confirmation has reported saturation
         # The epoch of the last Install or Recover. Messages from earlier epochs are ignored.
@@ -163,9 +193,12 @@ class ExitPoint:
                 self._release_gathered()
                 self._received(event.peer, event.message)
         elif isinstance(event, RoundEnded):
+            self._released_ns = 0
+            if self._behind:
+                self._catch_up()
             if self._gathered and not self._awaits_readings():
                 self._release_gathered()
-            if self._handover is not None and self._handover.step(self._out):
+            if (self._handover is not None and self._handover.step(self._out)) or self._behind:
                 self._out.append(Again())
             if self._settlement.acknowledgements:
                 self._send_acknowledgements()
@@ -273,12 +306,7 @@ class ExitPoint:
         stream = self._streams[key]
         if result.sequence < stream.next:
             return  # a duplicate result for a released batch
-        share = stream.shares.get(result.sequence)
-        if share is None:
-            count = sum([run.count for run in result.runs])
-            share = stream.shares[result.sequence] = BatchShare(result.expect, unpacked(result.runs), count)
-        assert matcher.slot in share.expect, f"{matcher} answers, {sorted(share.expect)} were asked"
-        share.results[matcher.slot] = result
+        stream.add(matcher.slot, result)
         self._release_complete(key)
         if stream.end is not None:
             self._advance_view_change()
@@ -297,6 +325,15 @@ class ExitPoint:
         if not stream.shares or not self._may_release(key):
             return
         while (head := stream.shares.get(stream.next)) is not None and len(head.results) == len(head.expect):
+            if self._released_ns >= ROUND_NS:
+                self._behind[key] = None
+                return
+            while head.work_ns > 2 * ROUND_NS:  # repeated, because the matches may be unevenly spread
+                count = boundary(head.runs, max(head.count * ROUND_NS // head.work_ns, 1))
+                if count == head.count:
+                    break
+                head = stream.divide(stream.next, count)
+            self._released_ns += head.work_ns
             del stream.shares[stream.next]
             stream.next += head.count
             # A view change and a cut take everything before `stream.next` as released.
@@ -307,6 +344,15 @@ class ExitPoint:
                 self._gathered.append(head)
             else:
                 self._release(head)
+
+    def _catch_up(self) -> None:
+        """Release the batches that earlier rounds had no time for. The streams take turns."""
+        while self._behind and self._released_ns < ROUND_NS:
+            del self._behind[key := next(iter(self._behind))]
+            if key in self._streams:
+                self._release_complete(key)
+        self._advance_view_change()
+        self._out += self._cuts.step()
 
     def _awaits_readings(self) -> bool:
         """Return whether the gathered batches are rounds that should grow."""
@@ -356,6 +402,7 @@ class ExitPoint:
                 skips[-1] = run.count
             share.runs.append(publisher.release(run) if duplicates < run.count else run)
             pending = Pending(0, run.client, run.first_sequence + run.count - 1, [], False, (0, 0, duplicates))
+            pending.is_continued = run.is_continued
             # A duplicate is reported with its original outcome, because the publisher may have missed the first report.
             # Only new rejections are counted.
             if results[0].rejected or (duplicates and publisher.refused):

@@ -3,6 +3,9 @@
 An acknowledgement goes to the publisher's connection point, or to its new exit point if the publisher has moved. A run
 is complete when every connection point that received its notifications has replied Delivered, and its rows are on disk
 if the publisher requested that. Acknowledgements are cumulative and in order.
+
+A divided run (`wire/parts.py`) is acknowledged whole. Its connection point resends it whole after a recovery, and a
+publication that was acknowledged before could then reach a subscription that was made afterwards.
 """
 
 from collections import defaultdict
@@ -65,7 +68,8 @@ class Settlement:
             if waiting is None:
                 continue  # a token from before a recovery
             _, publisher, pending = waiting
-            if fast_paths.ENABLED and pending.waits == 1 == len(publisher.pending) and publisher.follower is None:
+            is_last = pending.waits == 1 == len(publisher.pending) and not pending.is_continued
+            if fast_paths.ENABLED and is_last and publisher.follower is None:
                 # Fast path for a publisher's only pending run; twice as fast as `settle`.
                 del self.tokens[token], publisher.pending[0]
                 acknowledgements, outcomes = self.acknowledgements[pending.client >> SESSION_BITS]
@@ -86,7 +90,8 @@ class Settlement:
 
         Returns whether the publisher has moved to another exit point and has no pending runs left here.
         """
-        if fast_paths.ENABLED and len(publisher.pending) == 1 and not publisher.pending[0].waits:
+        pending = publisher.pending
+        if fast_paths.ENABLED and len(pending) == 1 and not (pending[0].waits or pending[0].is_continued):
             # Fast path for a single run.
             done = publisher.pending.pop(0)
             self._acknowledge(key, publisher, done, 1, done.rejected, done.outcome, handover, out)
@@ -95,7 +100,7 @@ class Settlement:
         runs = 0
         rejected: list[tuple[int, str]] = []
         outcome: Outcome = (0, 0, 0)
-        while publisher.pending and not publisher.pending[0].waits:
+        for _ in range(_complete(pending)):
             done = publisher.pending.pop(0)
             if previous is not None and previous.client != done.client:  # each session gets its own acknowledgement
                 self._acknowledge(key, publisher, previous, runs, rejected, outcome, handover, out)
@@ -158,6 +163,17 @@ def settled_before(publisher: Publisher, message: PublisherSettled) -> None:
         pending.last = message.upto
     done[-1].rejected = message.rejected  # the message has totals, so only one run may carry them
     done[-1].outcome = message.outcome
+
+
+def _complete(pending: list[Pending]) -> int:
+    """Return the number of leading runs that wait for nothing, without the heads of a run whose rest still does."""
+    count = 0
+    for end, one in enumerate(pending, start=1):
+        if one.waits:
+            break
+        if not one.is_continued:
+            count = end
+    return count
 
 
 def _added(one: Outcome, other: Outcome) -> Outcome:

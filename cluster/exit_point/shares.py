@@ -1,4 +1,4 @@
-"""Combines the small parts of batches that several access points have sent to one exit point.
+"""Combines the small parts of batches that several access points have sent to one exit point, and divides large ones.
 
 Each release sends a message to every connection point with a match. With n slices in each layer, releasing the parts
 one by one would turn a round of readings into n * n messages.
@@ -13,9 +13,12 @@ from msgspec.structs import replace
 from cluster.exit_point.shared_groups import members_of
 from cluster.messages import GroupMember, Result, Run
 from cluster.wire.columns import u32
+from cluster.wire.parts import divide_result, divide_runs
 
 COMBINED_BYTES = 256 << 10
 """The most payloads and matches in a combined share. A larger one would save little, and delay its first part."""
+MATCH_NS, RUN_NS = 100, 5000
+"""The estimated work of releasing a match and a run. It does not depend on the filters."""
 
 
 @dataclass(slots=True)
@@ -26,6 +29,21 @@ class BatchShare:
     runs: list[Run]
     count: int  # of publications
     results: dict[int, Result] = field(default_factory=dict)  # by matcher
+    work_ns: int = 0
+    """The estimated work of releasing these results."""
+
+    def add(self, matcher: int, result: Result) -> None:
+        self.work_ns += MATCH_NS * len(result.numbers) // 4 + (0 if self.results else RUN_NS * len(self.runs))
+        self.results[matcher] = result
+
+    def divided(self, count: int) -> tuple[BatchShare, BatchShare]:
+        """Return the share of the first `count` publications, and that of the others."""
+        head_runs, rest_runs = divide_runs(self.runs, count)
+        head, rest = BatchShare(self.expect, head_runs, count), BatchShare(self.expect, rest_runs, self.count - count)
+        for matcher, result in self.results.items():
+            for share, part in zip((head, rest), divide_result(result, count), strict=True):
+                share.add(matcher, part)
+        return head, rest
 
 
 def combined(shares: list[BatchShare]) -> Iterator[BatchShare]:

@@ -7,6 +7,7 @@
     quantities      formats sizes, durations and counts
     log_once        logs a hint once per process
     turns           splits long work on an event loop into turns
+    part_budget     how much of a batch a slice handles at once
     empty           shared empty containers, which save memory per client
     fast_paths      the switch with which tests turn off the fast paths
     loopback        recognises loopback and wildcard addresses

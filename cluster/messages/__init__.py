@@ -109,6 +109,7 @@ from cluster.messages.events import RoundEnded as RoundEnded
 from cluster.messages.events import SpawnFailed as SpawnFailed
 from cluster.messages.events import Stored as Stored
 from cluster.messages.events import Tick as Tick
+from cluster.messages.events import Timed as Timed
 from cluster.messages.events import TrustChanged as TrustChanged
 from cluster.messages.events import WritesWait as WritesWait
 from cluster.messages.forwarded import AboutClient as AboutClient
@@ -185,6 +186,7 @@ from cluster.messages.instructions import ParseFilter as ParseFilter
 from cluster.messages.instructions import PassClient as PassClient
 from cluster.messages.instructions import PauseClient as PauseClient
 from cluster.messages.instructions import Persist as Persist
+from cluster.messages.instructions import PutBack as PutBack
 from cluster.messages.instructions import ReadOutput as ReadOutput
 from cluster.messages.instructions import ReadPast as ReadPast
 from cluster.messages.instructions import RestAccepting as RestAccepting

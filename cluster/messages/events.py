@@ -174,6 +174,12 @@ class RoundEnded(NamedTuple):
     """What the write buffers of all clients hold together. A piece that several of them share counts once."""
 
 
+class Timed(NamedTuple):
+    """How long the preceding Batch or Deliver message has taken. Reported only for a part, or a slow message."""
+
+    spent_ns: int
+
+
 class Flushed(NamedTuple):
     """Confirms the Flush instruction: every peer process has handled all messages sent before it."""
 
@@ -379,4 +385,5 @@ Event = (
     | ClientFree
     | Tick
     | RoundEnded
+    | Timed
 )

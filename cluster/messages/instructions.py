@@ -143,6 +143,15 @@ class Again(NamedTuple):
     """The peers to which the work sends bulk data. The pause continues while a lane to one of them is congested."""
 
 
+class PutBack(NamedTuple):
+    """Receive the rest of the current message later, but before any other message of its sender (`wire/parts.py`)."""
+
+    sender: Peer
+    head: Message
+    """The part that has been handled, for the metrics."""
+    rest: Message
+
+
 class Disconnect(NamedTuple):
     """Close the link (lane) to this process, discard its buffered messages, and report a LaneDown event."""
 
@@ -329,6 +338,7 @@ Instruction = (
     | SuspendClients
     | RestAccepting
     | Again
+    | PutBack
     | Disconnect
     | Flush
     | Spawn

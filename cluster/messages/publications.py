@@ -44,6 +44,8 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """If not empty, the MQTT message whose readings these publications are (`wire/split.py`)."""
     has_summaries: bool = False
     """Whether these publications are a gateway's summaries (`cluster/rules/summary.py`) instead of readings."""
+    is_continued: bool = False
+    """Whether this is the head of a divided run (`wire/parts.py`), which is acknowledged together with its rest."""
 
     @property
     def last_sequence(self) -> int:
@@ -59,14 +61,14 @@ class Publications(Message, frozen=True, array_like=True, tag=1, gc=False):
 
 
 class Batch(Message, frozen=True, array_like=True, omit_defaults=True, tag=2, gc=False):
-    """Access point to each matcher in `expect`: publications to match. A batch is never split or merged in transit."""
+    """Access point to each matcher in `expect`: publications to match. Each may answer it in different parts."""
 
     epoch: int
     expect: list[int]  # the slots of the matchers whose results the exit point must wait for
     sequence: int
     """The sequence number of the batch's first publication.
 
-    Each access point process numbers its publications without gaps.
+    Each access point process numbers its publications without gaps. The parts of a divided batch keep its number.
     """
     runs: list[Run]
     exit_points: list[int]

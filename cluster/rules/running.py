@@ -150,6 +150,8 @@ class RunningRule:
         self._timers: list[tuple[int, Key]] = []
         """A heap of (due time, key). An entry is ignored unless `_scheduled` holds the same time for that key."""
         self._scheduled: dict[Key, int] = {}
+        self.timed_steps = 0
+        """Counts the work that time has caused: fired timers, buffered readings, and keys checked for idleness."""
         self._reorder_buffer: list[tuple[int, str, int, int, RuleInput, Key]] = []
         """With `ordered` and without `at`: a heap of buffered (time, publisher, instance, sequence, reading, key)."""
         self._waited: dict[Key, range] = {}  # the times in which a key's buffered readings may have been unread
@@ -379,6 +381,7 @@ class RunningRule:
         results: list[RuleResult] = []
         while self._reorder_buffer and self._reorder_buffer[0][0] <= clock_us:
             results += self._apply_oldest()
+            self.timed_steps += 1
         results += self._fire(clock_us, most)
         if self._timers and self.gateways is None:  # if `most` has left timers unfired, the clock stops at the next
             clock_us = min(clock_us, max(self._timers[0][0], self.clock_us))
@@ -526,6 +529,7 @@ class RunningRule:
                 break
             del self._scheduled[key]
             most -= 1
+            self.timed_steps += 1
             if self._due_of(key) <= due_us:  # `_schedule` leaves the heap alone when a timer is postponed
                 results += self._fire_key(key, due_us)
                 if self.gateways is not None and (missing := self.gateways.missing_count):
@@ -594,6 +598,7 @@ class RunningRule:
             active = [(key, row.time_us + lags.get(key, 0)) for key, row in self.rows.items()]
         else:
             active = [(key, clock.arrived_us) for key, clock in self.clocks.items()]
+        self.timed_steps += len(active)
         results: list[RuleResult] = []
         for key, active_us in sorted(active, key=itemgetter(1)):
             idle_us = clock_us - active_us

@@ -52,6 +52,7 @@ from cluster.messages import (
     OutputState,
     Peer,
     Persist,
+    PutBack,
     ReadOutput,
     ReadPast,
     Received,
@@ -299,6 +300,8 @@ class Assembly:
                 self.serving.discard(peer)
             case Again():
                 self._again.add(peer)
+            case PutBack(sender, _, rest):
+                self.lanes.setdefault((sender, peer), deque()).appendleft(rest)
             case Flush():
                 self._flushing.add(peer)
                 self.see_flushed(peer)

@@ -19,6 +19,7 @@ pieces        a client's output in pieces, of which the large ones are shared wi
 lane          the link between two processes, with sequence numbers, acknowledgements and retransmission
 columns       arrays of integers packed into bytes
 rounds        packing the readings of many devices into one run
+parts         dividing a message that would take a slice too long
 draws         the hash with which a publication selects a member of a group
 sequences     sets of sequence numbers, and per-publisher watermarks for deduplication
 """

@@ -48,6 +48,8 @@ IRRELEVANT = frozenset(
             "ledger",
             "settings",
             "metrics_address",
+            "estimated_ns",  # these two matter only for far larger batches
+            "_released_ns",
         ),
     }
 )

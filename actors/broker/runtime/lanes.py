@@ -1,7 +1,8 @@
 """Manages one process's acknowledged links (lanes) to its peers: dialling, reconnecting and reading them fairly.
 
 Received messages are dispatched one at a time, for at most `turn_ns` per event loop iteration (a turn). The remaining
-messages wait for later turns, and their sockets are paused until then.
+messages wait for later turns, and their sockets are paused until then. So do the messages behind one that the state
+machine has handled only in part. Its rest has been acknowledged, and so is kept if the connection closes.
 
 A peer on the same event loop gets a direct link instead of a lane (`local_lanes.py`).
 """
@@ -132,6 +133,7 @@ class Lanes:
         self.turn_ends_ns: int | None = None
         """None until this turn has processed a message. The shell resets it with each RoundEnded event."""
         self._waiting: dict[LaneProtocol, list[bytes]] = {}  # frames read but not yet processed, in order
+        self._rests: dict[PeerLink, Received] = {}  # what `put_back` has postponed, in the order of service
         self._is_continuing = False  # whether a call of `_continue` is scheduled
 
     async def listen(self, host: str, port: int, settings: LaneSettings | None = None) -> int:
@@ -205,6 +207,15 @@ class Lanes:
         body = b""
         for peer in peers:
             body = self.send(peer, message, body)
+
+    def put_back(self, rest: Received) -> None:
+        """Dispatch the rest of the current message later, and its sender's other messages only after that."""
+        link = self.links[rest.peer]
+        if link.incoming is not None:
+            link.incoming.put_back(rest)
+        else:
+            self._rests[link] = rest
+            self._continue_soon()
 
     def await_flushed(self) -> None:
         """Send the state machine a Flushed event once all peers have acknowledged everything sent to them."""
@@ -311,6 +322,7 @@ class Lanes:
         self.links.pop(link.peer, None)
         self.dirty.pop(link.peer, None)
         self._heard.pop(link.peer, None)
+        self._rests.pop(link, None)
         self._close_direct(link)
         if link.dialling is not None:
             link.dialling.cancel()
@@ -387,7 +399,7 @@ class Lanes:
         try:
             for place, body in enumerate(bodies):
                 began_ns = perf_counter_ns()
-                if self.turn_ends_ns is not None and began_ns > self.turn_ends_ns:
+                if link in self._rests or (self.turn_ends_ns is not None and began_ns > self.turn_ends_ns):
                     self._wait(protocol, bodies[place:])
                     break
                 message = link.lane.receive(body)
@@ -414,19 +426,28 @@ class Lanes:
         assert protocol not in self._waiting, "read while it waits"
         protocol.pause()
         self._waiting[protocol] = bodies
+        self._continue_soon()
+
+    def _continue_soon(self) -> None:
         if not self._is_continuing:
             self._is_continuing = True
             self._loop.call_soon(self._continue)
 
     def _continue(self) -> None:
-        """Process the frames that `_wait` has postponed, and resume each socket that has none left."""
+        """Dispatch one rest, then the frames that `_wait` has postponed, and resume each socket that has none left."""
         self._is_continuing = False
         self.turn_ends_ns = None
+        if self._rests:
+            began_ns = perf_counter_ns()
+            self._owner.handle(self._rests.pop(next(iter(self._rests))), began_ns)
+            self._owner.input_ended(began_ns)
+        if self._rests:
+            self._continue_soon()
         while self._waiting:
             protocol = next(iter(self._waiting))
             self._frames(protocol, self._waiting.pop(protocol))
             if protocol in self._waiting:
-                return  # this turn's budget is used up too
+                return  # this turn's budget is used up too, or the frames are behind a rest
             protocol.resume()
 
     def _down(self, protocol: LaneProtocol, reason: str) -> None:

@@ -150,3 +150,8 @@ class DirectLink:
         if not inbox.is_due:
             inbox.is_due = True
             inbox.due.append(inbox)
+
+    def put_back(self, event: Event) -> None:
+        """Queue the rest of the event that the receiver is handling, ahead of all others."""
+        self.waiting += 1
+        self._inbox.events.appendleft((self, event))

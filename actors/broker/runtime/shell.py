@@ -3,7 +3,8 @@
 All input of one loop iteration (a turn) is dispatched immediately, followed by a RoundEnded event. The output is then
 flushed with one write per peer. Batches therefore grow with the load and need no timer; only small messages from many
 clients are delayed (`listener/gathering.py`). Lane messages are limited to TURN_NS per turn, so that ticks and
-heartbeats stay on time. A process that was idle ends its turn as soon as it has handled a small read from a lane.
+heartbeats stay on time. A state machine handles a costly message in parts, which the shell times for it (`Timed`). A
+process that was idle ends its turn as soon as it has handled a small read from a lane.
 
 A state machine that raises an exception is never used again: the shell logs the error and calls `failed`.
 
@@ -42,6 +43,7 @@ from actors.broker.runtime.transport import Identity
 from actors.broker.storage.database import Fenced
 from actors.broker.storage.waiting import RETRY_S, StoreWait, must_wait
 from cluster.config import LaneSettings
+from cluster.helpers.part_budget import PART_NS
 from cluster.messages import (
     COORDINATOR,
     AdoptOutput,
@@ -49,12 +51,14 @@ from cluster.messages import (
     Answer,
     AppendOutput,
     Authenticate,
+    Batch,
     Broadcast,
     CatchUpClient,
     ClientReads,
     CloseClient,
     Connect,
     CutOutput,
+    Deliver,
     DiscardOutputMarks,
     Disconnect,
     DisconnectClients,
@@ -74,9 +78,11 @@ from cluster.messages import (
     PassClient,
     PauseClient,
     Persist,
+    PutBack,
     ReadingsWait,
     ReadOutput,
     ReadPast,
+    Received,
     RestAccepting,
     ResumeClient,
     RoundEnded,
@@ -94,6 +100,7 @@ from cluster.messages import (
     SuspendClients,
     SyncOutputClock,
     Tick,
+    Timed,
     WritesWait,
 )
 from cluster.metrics.measures import Measures
@@ -201,6 +208,7 @@ class Shell:
         self._is_reading = False  # whether a socket's callback runs the other slices, in the middle of its read
         self._drain_due = False  # whether `_drain`, which ends the turn, is scheduled
         self._drain_began_ns = 0
+        self._head: Received | None = None  # what has been handled of the current event, if its rest was put back
         self._turn_marks = deque([0], maxlen=3)  # the loop's time awake at the start of each of its latest iterations
         self._is_marking = False  # whether `_mark_turn` is scheduled
         self._ticked_ns = perf_counter_ns()  # the time of the last Tick
@@ -324,11 +332,16 @@ class Shell:
             instructions = self.handler.handle(event)
             if instructions:
                 self._execute(instructions)
+            spent_ns = perf_counter_ns() - began_ns
+            if self._head is not None or spent_ns > PART_NS:
+                event, self._head = self._head or event, None
+                if type(event) is Received and type(event.message) in (Batch, Deliver):
+                    self._execute(self.handler.handle(Timed(spent_ns)))
         except Exception as error:
             self._fail(error)
             return
         if self.measures is not None:
-            self.measures.took(event, time.time_ns() // 1000, perf_counter_ns() - began_ns, decoding_ns)
+            self.measures.took(event, time.time_ns() // 1000, spent_ns, decoding_ns)
 
     def input_ended(self, began_ns: int) -> None:
         """Send the state machine a RoundEnded event, now or soon, because a batch of input has ended.
@@ -518,6 +531,9 @@ class Shell:
                     self._rest(instruction)
                 else:
                     self._drain_soon()
+            case PutBack(sender, head, rest):
+                self._head = Received(sender, head)
+                self.lanes.put_back(Received(sender, rest))
             case Connect(member):
                 self.lanes.connect(member)
             case Disconnect(member):

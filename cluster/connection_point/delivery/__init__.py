@@ -1,6 +1,7 @@
 """Delivery of notifications from the exit points to the clients.
 
 notification_intake  deduplicates and filters incoming notifications, and queues them
+deliver_cost         chooses how much of a costly Deliver message is handled at once
 notification_shares  splits a Deliver message by session
 equal_shares         groups the sessions that get the same notifications
 split_messages       gives MQTT subscribers the original of a split message in place of its readings

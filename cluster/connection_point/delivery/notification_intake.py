@@ -12,6 +12,7 @@ from operator import itemgetter
 
 import numpy as np
 
+from cluster.connection_point.delivery.deliver_cost import RULE_NS, affordable
 from cluster.connection_point.delivery.initial_delivery import record_retransmissions
 from cluster.connection_point.delivery.notification_shares import can_merge, merged, shares
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
@@ -42,14 +43,18 @@ from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.state.whole_messages import MARK, without_forbidden
 from cluster.helpers import fast_paths
+from cluster.helpers.part_budget import PartBudget
 from cluster.messages import Deliver
 from cluster.messages.ids import SESSION_MASK
+from cluster.wire.parts import divide_deliver
 from cluster.wire.sequences import Key
 
 LONG_RUN = 32
 """The average batch size from which deduplication works on whole batches of publications."""
 GATHERED_MAX = 32
 """The most small messages that are handled as one, which bounds the time of that step."""
+GATHERED_MATCHES = 512
+"""The most matches in such a message, because each of them can go into a rule."""
 PACED_READINGS = 192
 """A saturated connection point gathers this many readings from the exit points, unless a tick comes first."""
 
@@ -87,10 +92,11 @@ class NotificationIntake:
         self._leavers = leavers
         self._groups = GroupDeliveries()
         self._exit_points: set[int] = set()  # those that have ever sent a message
+        self.budget = PartBudget()
         self.gathered: list[Deliver] = []
         self._gathered_tokens: list[Token] = []  # one for each run in `gathered`
 
-    def deliver(self, exit_point: int, message: Deliver) -> None:
+    def deliver(self, exit_point: int, message: Deliver) -> tuple[Deliver, Deliver] | None:
         """Add the notifications from an exit point to the sessions' queues.
 
         They are acknowledged to the exit point, except those that must wait for queue space or for the disk.
@@ -98,9 +104,18 @@ class NotificationIntake:
         With several exit points, each message has only a few notifications for a session. Such messages are gathered,
         and `deliver_gathered` handles them as one. As in any batch, a queue that blocks then withholds the
         acknowledgements of all that it has taken from them.
+
+        Returns:
+            None, or the head and the rest of a message that costs too much. Only the head has been handled.
         """
         self._exit_points.add(exit_point)
-        if fast_paths.ENABLED and len(self._exit_points) > 1 and can_merge(message):
+        matches = len(message.numbers) // 4
+        self.budget.estimated_ns = RULE_NS * matches  # the worst case, which needs no look at the sessions
+        if self.budget.estimated_ns > self.budget.limit_ns:
+            self.deliver_gathered()
+            if (count := affordable(message, self._table, self.budget)) < len(message.run) // 4:
+                return self._deliver_head(exit_point, message, count)
+        if fast_paths.ENABLED and len(self._exit_points) > 1 and matches <= GATHERED_MATCHES and can_merge(message):
             self.gathered.append(message)
             self._gathered_tokens += tokens_of(exit_point, message)
             if len(self.gathered) >= GATHERED_MAX:
@@ -108,6 +123,15 @@ class NotificationIntake:
         else:
             self.deliver_gathered()
             self._deliver(message, tokens_of(exit_point, message))
+        return None
+
+    def _deliver_head(self, exit_point: int, message: Deliver, count: int) -> tuple[Deliver, Deliver]:
+        head, rest = divide_deliver(message, count)
+        tokens = tokens_of(exit_point, head)
+        if is_run_divided := head.runs[-1] == rest.runs[0]:
+            self._tokens.unfinished.add(tokens[-1])
+        self._deliver(head, tokens, is_continued=is_run_divided)
+        return head, rest
 
     @property
     def awaits_readings(self) -> bool:
@@ -121,7 +145,8 @@ class NotificationIntake:
             messages, tokens, self.gathered, self._gathered_tokens = self.gathered, self._gathered_tokens, [], []
             self._deliver(merged(messages), tokens)
 
-    def _deliver(self, message: Deliver, tokens: list[Token]) -> None:
+    def _deliver(self, message: Deliver, tokens: list[Token], *, is_continued: bool = False) -> None:
+        """Queue a message's notifications. With `is_continued`, the rest of its last run has yet to come."""
         run_of, sequence_of = memoryview(message.run).cast("I"), memoryview(message.sequence).cast("Q")
         names = list(map(_without_token, message.runs))  # (publisher, instance, time) of each run
         is_addressed = needs_addressing(names)  # whether some runs are only for certain subscribers (`audience.py`)
@@ -218,7 +243,7 @@ class NotificationIntake:
             self._tokens.hold_until_stored(list(map(tokens.__getitem__, sorted(set(unstored)))))
         if can_wait:
             self._journal.postpone()
-        self._tokens.received(tokens, can_wait=message.can_wait)
+        self._tokens.received(tokens[:-1] if is_continued else tokens, can_wait=message.can_wait)
 
     def _hand_back(
         self,

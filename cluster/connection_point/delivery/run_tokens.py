@@ -37,6 +37,8 @@ class RunTokens:
         self._held: dict[Token, int] = {}
         """The acknowledgements that wait for queues or for `hold_until_batch`, each with the number of these."""
         self._unstored: set[Token] = set()  # those of `hold_until_stored`
+        self.unfinished: set[Token] = set()
+        """Those of the runs that are handled in parts (`wire/parts.py`), until the last part is `received`."""
         self._ready: defaultdict[int, list[int]] = defaultdict(list)  # by exit point
         self.is_due = False  # whether the ready tokens are sent in this round rather than after the next tick
         self.may_hold = True  # False while the cluster stops, because the queues will not shrink any more
@@ -74,13 +76,20 @@ class RunTokens:
     def hold_until_stored(self, tokens: list[Token]) -> None:
         """Withhold these acknowledgements until the journal's current batch is on disk.
 
-        Call this only once for a token. Most readings come here, so these waits are not counted.
+        Call this only once for a token, unless it is `unfinished`. Most readings come here, so the other waits are not
+        counted.
         """
+        if self.unfinished and (divided := [token for token in tokens if token in self.unfinished]):
+            tokens = [token for token in tokens if token not in self.unfinished]
+            self._hold(divided)
+            self._journal.then(partial(self._release_unless_reset, self._recoveries, divided))
         self._unstored.update(tokens)
         self._journal.then(partial(self._stored, self._recoveries, tokens))
 
     def received(self, tokens: list[Token], *, can_wait: bool) -> None:
         """Queue the acknowledgements for a processed Deliver message, except those that are withheld."""
+        if self.unfinished:
+            self.unfinished.difference_update(tokens)
         if self._make_ready(tokens) and not can_wait:
             self.is_due = True
 
@@ -124,7 +133,7 @@ class RunTokens:
     def reset(self) -> None:
         """Discard all pending acknowledgements when a recovery starts, since it retransmits their publications."""
         self._recoveries += 1
-        self._held, self._unstored = {}, set()
+        self._held, self._unstored, self.unfinished = {}, set(), set()
         self._ready.clear()
         for session in self._table.sessions.values():
             session.holds.clear()
@@ -149,7 +158,7 @@ class RunTokens:
         for token in tokens:
             if left := self._held.pop(token) - 1:
                 self._held[token] = left
-            else:
+            elif token not in self.unfinished:
                 self.is_due |= self._make_ready([token])
 
     def _make_ready(self, tokens: list[Token]) -> bool:

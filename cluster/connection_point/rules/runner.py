@@ -76,6 +76,10 @@ HEAP_SLACK = 64
 """The heap of rule timers is compacted when it has more than four entries per rule, plus this many."""
 TIMERS_PER_TICK = 10_000
 """Maximum timers that one rule fires at once. Those of a whole fleet would take longer than `timing.role_lost_ms`."""
+STEPS_PER_TICK = 2 * TIMERS_PER_TICK
+"""The timers of all rules after which a tick turns to no further rule. The others fire on the next tick."""
+RULE_STEPS = 3
+"""Turning to a rule counts as this many timers."""
 LOGGED_READINGS = 50_000
 """The number of recently processed readings logged for `kittiwake why`, across all clients; about 150 bytes each."""
 ROW_US = 5
@@ -637,7 +641,8 @@ class RuleRunner:
 
     def _fire_timers(self) -> None:
         to_reschedule = []  # only after the loop, which would otherwise pop a timer that is still due for ever
-        while self._due and self._due[0][0] <= self.clock_us:
+        steps = 0
+        while self._due and self._due[0][0] <= self.clock_us and steps < STEPS_PER_TICK:
             due_us, _, subscription = heappop(self._due)
             rule = subscription.running_rule
             if rule is None or subscription.due_us != due_us:
@@ -650,7 +655,9 @@ class RuleRunner:
                 continue
             if _may_emit(subscription):
                 self.store.changed(subscription)
+                steps_before = rule.timed_steps
                 results = rule.advance(clock_us, TIMERS_PER_TICK)
+                steps += RULE_STEPS + rule.timed_steps - steps_before
                 if results:
                     self.push(subscription.session, subscription.number, results, has_more=rule.due_us <= clock_us)
             else:

@@ -29,6 +29,7 @@ from cluster.wire.codec import encode_message
 PASSES: Final[frozenset[type]] = frozenset({
     # These stay within the process.
     messages.Store, messages.Again, messages.Log, messages.Authenticate, messages.ParseFilter, messages.ReadPast,
+    messages.PutBack,
     # Sockets end with the process. The frames that they carry are classified below.
     messages.SendClient, messages.CloseClient, messages.PauseClient, messages.ResumeClient, messages.ServeClients,
     messages.SuspendClients, messages.RestAccepting, messages.PassClient, messages.DivertClients,

@@ -71,6 +71,8 @@ class Process:
                     self.feed(m.LaneDown(member.peer))
             case m.Again():
                 self.is_touched = True
+            case m.PutBack(sender, _, rest):
+                self.links[sender].other.links[self.peer].queue.appendleft(rest)
             case m.Flush():
                 self.is_flushing = True
             case m.Log(text):
