@@ -198,10 +198,15 @@ class Subscriber(Connected):
             self.account.excuse(connection.excuse)
         elif not self._request.qos and (connection.excuse or self._was_cut(connection)):
             # The broker may skip the messages that were in flight, or whose sending it had not yet recorded on disk.
-            # Just after a login, those are the queued ones, however old, as in `_login_failed`.
+            # Just after a login, those include the backlog, as in `_login_failed`.
             since = self.site.now - IN_FLIGHT_S
             is_crash_after_login = connection.excuse == "crashed" and connection.began > since
-            self.account.skip_in_flight(-inf if is_crash_after_login else since, connection.ended)
+            self.account.skip_in_flight(self._backlog_since() if is_crash_after_login else since, connection.ended)
+
+    def _backlog_since(self):
+        """Return the time from which messages can have stayed queued, because no connection has lasted since."""
+        lasting = (one for one in self.connections if one.is_in and one.ended - one.entered >= IN_FLIGHT_S)
+        return max((one.ended - IN_FLIGHT_S for one in lasting), default=-inf)
 
     def _was_cut(self, connection):
         """Return whether a crash or a power failure has closed the socket, possibly before a DISCONNECT was read."""
@@ -210,7 +215,7 @@ class Subscriber(Connected):
     def _login_failed(self, connection, excuse):
         # The queued QoS 0 messages follow the CONNACK at once, so the session's home may have sent them, however old.
         if excuse in ("crashed", "forwarded") and self.is_persistent and not self._request.qos:
-            self.account.skip_in_flight(-inf, connection.ended)
+            self.account.skip_in_flight(self._backlog_since(), connection.ended)
 
     def receive(self, connection, packet):
         if isinstance(packet, packets.SubackPacket | packets.UnsubackPacket):
