@@ -1,4 +1,4 @@
-"""Seeded generators of filters and publications: five workloads and three variants.
+"""Seeded generators of filters and publications: six workloads and three variants.
 
     opensense      four pollutants from 30 sensors in Zurich. A filter compares with a random reading's value, and
                    a fifth of the filters are time ranges (cupus-d451-2013, section 6).
@@ -7,6 +7,8 @@
                    about 10 attributes and at least one match (e-silbops-2017, section 6).
     sgim           1 to 5 ranges lo < x < hi on eight health attributes (sensor-cloud-2009, section 6)
     geofence       a gas, a threshold and a box whose side is 2 % of the city's, concentrated in the centre
+    heavy          a comparison of each of 18 sensors with a value near the middle of its range. Half of the filters
+                   pass any one comparison and few pass all, so an index can hardly narrow them down.
     sgim-outside   x < lo or x > hi on one health attribute (sensor-cloud-2009, section 5.1)
     sgim-pair      x < lo and y > hi on two related attributes (same section)
     geofence-even  geofence with uniformly distributed locations
@@ -21,6 +23,9 @@ import random
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
+import numpy as np
+import numpy.typing as npt
+
 from cluster.language.normal import AnyAtom, Interval, NormalForm, OneOf, Pattern
 
 Publication = dict[str, bool | int | float | str | None]
@@ -32,7 +37,7 @@ Besides the filter language's comparisons, the operator may be `between`, `insid
 """
 Conditions = list[Condition]
 
-NAMES = ("opensense", "zgair", "silbops", "sgim", "geofence", "sgim-outside", "sgim-pair", "geofence-even")
+NAMES = ("opensense", "zgair", "silbops", "sgim", "geofence", "heavy", "sgim-outside", "sgim-pair", "geofence-even")
 
 
 @dataclass
@@ -70,6 +75,8 @@ def source(name: str, subscriptions: int, publications: int, seed: int, distribu
     rest = random.Random(f"{name} {seed} publications")
     if name == "silbops":
         return _silbops(filters, rest, subscriptions, publications)
+    if name == "heavy":
+        return _heavy(HeavyFilters(subscriptions, seed), rest, publications)
     if name.startswith("sgim"):
         return _sgim(name, filters, rest, subscriptions, publications, distribution)
     if name.startswith("geofence"):
@@ -420,3 +427,44 @@ def _geofence(filters: random.Random, rest: random.Random, subscriptions: int, c
         return made
 
     return Source(conditions(), publications)
+
+
+# ---- heavy ----
+
+HEAVY_SENSORS = [f"s{number}" for number in range(18)]
+HEAVY_VALUES = 1000
+"""A sensor's values are the integers below this."""
+_AIMED_EVERY = 20  # one publication in this many is made to match a filter, since hardly any does by chance
+
+
+class HeavyFilters:
+    """The filters of the heavy workload."""
+
+    def __init__(self, count: int, seed: int) -> None:
+        rng = np.random.default_rng([2, seed])
+        self.bounds = rng.integers(400, 600, (count, len(HEAVY_SENSORS)))
+        self.signs = rng.choice([-1, 1], self.bounds.shape)
+        """By filter and sensor: 1 if the value must be above the bound, and -1 if below."""
+
+    def conditions(self) -> Iterator[Conditions]:
+        for bounds, signs in zip(self.bounds, self.signs, strict=True):
+            comparisons = zip(HEAVY_SENSORS, signs.tolist(), bounds.tolist(), strict=True)
+            yield sorted((name, ">" if sign > 0 else "<", bound, 0) for name, sign, bound in comparisons)
+
+    def texts(self) -> list[str]:
+        return list(map(text, self.conditions()))
+
+    def any_matches(self, values: npt.NDArray[np.int64]) -> bool:
+        """Return whether any filter matches a reading with these values of HEAVY_SENSORS."""
+        return bool(((values - self.bounds) * self.signs > 0).all(axis=1).any())
+
+
+def _heavy(filters: HeavyFilters, rest: random.Random, count: int) -> Source:
+    def publication(number: int) -> Publication:
+        if number % _AIMED_EVERY or not len(filters.bounds):
+            return {name: rest.randrange(HEAVY_VALUES) for name in HEAVY_SENSORS}
+        row = rest.randrange(len(filters.bounds))
+        comparisons = zip(HEAVY_SENSORS, filters.signs[row].tolist(), filters.bounds[row].tolist(), strict=True)
+        return {name: bound + sign * rest.randrange(1, 400) for name, sign, bound in comparisons}
+
+    return Source(filters.conditions(), lambda: list(map(publication, range(count))))
