@@ -18,6 +18,7 @@ class Scan:
 
     def __init__(self) -> None:
         self._subscriptions: dict[int, tuple[int, NormalForm]] = {}
+        self.matched = self.match_ns = 0
 
     def add(self, subscription: int, normal_form: NormalForm, client: int) -> None:
         self._subscriptions[subscription] = (client, normal_form)
@@ -29,9 +30,10 @@ class Scan:
     def remove(self, subscription: int) -> bool:
         return self._subscriptions.pop(subscription, None) is not None
 
-    def match(self, batch: DecodedBatch, buffer: ReusableBuffer | None = None) -> Hits:
-        """Return the matching subscriptions of each publication in the batch. `buffer` is ignored."""
-        del buffer
+    def match(self, batch: DecodedBatch, buffer: ReusableBuffer | None = None, work_max: int | None = None) -> Hits:
+        """Return the matching subscriptions of each publication in the batch. `buffer` and `work_max` are ignored."""
+        del buffer, work_max
+        self.matched = batch.count
         rows: list[tuple[int, int, int]] = []
         for place, attributes in enumerate(batch.publications()):
             if attributes is None:
@@ -47,6 +49,10 @@ class Scan:
             np.array([row[1] for row in rows], dtype=np.int64),
             np.array([row[2] for row in rows], dtype=np.uint64),
         )
+
+    def export_statistics(self) -> bytes | None:
+        """Return None, because a brute-force matcher learns nothing."""
+        return None
 
     def fold(self, units: int = 0) -> bool:
         """Do nothing, because a brute-force matcher needs no maintenance."""

@@ -6,6 +6,7 @@ Python interface:
     hits              the result of matching a batch
     computing         runs the computations that filters share, such as `temp - setpoint`
     verifying         verifies the tests, such as polygons, that the compiled code only approximates
+    selectivity       copies the statistics of the publications from one index to another
     answers           converts hits to the columns of a result message
     memory            reusable buffers for compiled code
 

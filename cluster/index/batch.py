@@ -112,11 +112,12 @@ class DecodedBatch:
         lengths = np.array([len(piece) for piece in packed], dtype="<u4")
         return cls(lengths.tobytes(), b"".join(packed))
 
-    def publications(self) -> list[dict[str, bool | int | float | str | None] | None]:
-        """Decode the publications with the msgpack library. Rejected publications are None."""
+    def publications(self, most: int | None = None) -> list[dict[str, bool | int | float | str | None] | None]:
+        """Decode the publications, or the first `most`, with the msgpack library. Rejected publications are None."""
         decoded: list[dict[str, bool | int | float | str | None] | None] = []
         at = 0
-        for length, reason in zip(np.frombuffer(self.lengths, np.uint32).tolist(), self._reasons(), strict=True):
+        lengths = np.frombuffer(self.lengths, np.uint32)[:most].tolist()
+        for length, reason in zip(lengths, self._reasons()[:most], strict=True):
             piece = self.payload[at : at + length]
             decoded.append(None if reason else msgpack.unpackb(piece, strict_map_key=True))
             at += length

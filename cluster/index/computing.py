@@ -29,6 +29,8 @@ MANY_PROGRAMS, MANY_IN_PYTHON = 1024, 16
 UNDECIDED_BATCHES = 100
 """For how many batches Python replaces an undecided program. Trying it each time would match every batch twice."""
 PART_BYTES = 1 << 20
+IN_PYTHON_NS = 5000
+"""The approximate time that Python takes to compute one value, or to verify one filter, for a publication."""
 
 _UNLIMITED = BatchLimits(1 << 30, 0xFFFF, 1 << 30)
 _ARITHMETIC = {"+": programs.ADD, "-": programs.SUBTRACT, "*": programs.MULTIPLY, "/": programs.DIVIDE}
@@ -116,10 +118,10 @@ class Computations:
             del self._programs[-1], self._addresses[-1], self._places[name]
 
 
-def extended(batch: DecodedBatch, computations: list[Computation]) -> Iterator[tuple[int, DecodedBatch]]:
-    """Yield the batch with its derived attributes, in parts of bounded size, each after its index in the batch."""
+def extended(batch: DecodedBatch, computations: list[Computation], count: int) -> Iterator[tuple[int, DecodedBatch]]:
+    """Yield the first `count` publications with their derived attributes, in bounded parts, each after its index."""
     payload, lengths = bytearray(), array("I")
-    for end, attributes in enumerate(batch.publications(), 1):
+    for end, attributes in enumerate(batch.publications(count), 1):
         if attributes is not None:  # a rejected publication becomes nil, which is rejected again
             derived: dict[str, Any] = {}
             for one in computations:
@@ -128,7 +130,7 @@ def extended(batch: DecodedBatch, computations: list[Computation]) -> Iterator[t
         encoded = msgspec.msgpack.encode(attributes)
         payload += encoded
         lengths.append(len(encoded))
-        if len(payload) >= PART_BYTES or end == batch.count:
+        if len(payload) >= PART_BYTES or end == count:
             yield end - len(lengths), DecodedBatch(lengths.tobytes(), bytes(payload), _UNLIMITED)
             payload, lengths = bytearray(), array("I")
 

@@ -85,7 +85,8 @@ class Hits:
 class Found(Hits):
     """A batch's matches, left in the memory that the compiled code wrote and converted to arrays only on demand.
 
-    `stopped` holds the index of the first unprocessed publication and an upper bound on its hits.
+    `stopped` holds the index of the first unprocessed publication and an upper bound on its hits, which is 0 unless
+    they did not fit.
     """
 
     def __init__(self, memory: Memory, capacity: int) -> None:

@@ -13,20 +13,23 @@ rebuild. All loops are compiled (`kernels.py`); this module only sizes result bu
 import mmap
 import struct
 
+import msgspec
 import numpy as np
 
 from cluster.index import kernels
 from cluster.index.batch import DecodedBatch
-from cluster.index.computing import Computations, extended
+from cluster.index.computing import IN_PYTHON_NS, Computations, extended
 from cluster.index.hits import HEAD, Found, Hits, empty_hits, joined
 from cluster.index.kernel import layout, outcomes
 from cluster.index.memory import Memory, ReusableBuffer, address
+from cluster.index.selectivity import Selectivity, Statistics
 from cluster.index.verifying import ExactFilter, approximated, verified
 from cluster.language.encoding import decode_normal, encode_normal
 from cluster.language.normal import NUMBER, Kinds, NormalForm
 
 _SIGN = 1 << 63
 _MODULUS = 1 << 64
+_UNLIMITED_NS = 1 << 62
 _FOLD_UNITS = 512
 _ROWS_MIN = 256  # spare capacity of a result buffer, in hits
 _TRIM_EVERY = 1024  # removals between two releases of unused pages
@@ -40,9 +43,14 @@ class Index:
         self._view = np.frombuffer(self._map, dtype=np.int64)
         self._m = address(self._view)
         self._rows_per_publication = 4.0  # a moving average of the hits, which sizes the result buffer
+        self.matched = 0
+        """How many leading publications of its batch the last `match` has covered."""
+        self.match_ns = 0
+        """The time of the last `match`, estimated from counts and therefore the same in every run."""
         self._removals = 0
         self._exact: dict[int, ExactFilter] = {}  # by subscription
         self._computations = Computations(self._view)
+        self._selectivity = Selectivity(self._map)
         self._touched: dict[int, int] = {}  # by a region's start: how many of its bytes may occupy memory
         for index, size in enumerate(layout.POOL_SIZES):
             self._set(layout.H_POOL_BYTES + 8 * index, size)
@@ -106,50 +114,90 @@ class Index:
             self._trim()
         return True
 
-    def match(self, batch: DecodedBatch, buffer: ReusableBuffer | None = None) -> Hits:
-        """Return the matching subscriptions of each publication in the batch.
+    def match(self, batch: DecodedBatch, buffer: ReusableBuffer | None = None, work_max: int | None = None) -> Hits:
+        """Return the matching subscriptions of each publication in the batch, and set `matched` and `match_ns`.
 
-        If `buffer` is given, the hits are valid only until its next use.
+        While the index corrects a bad filing, the call also spends about as long on that as on searching, and at most
+        1 ms per publication.
+
+        Args:
+            buffer: Memory for the hits, which are then valid only until its next use.
+            work_max: Match only the leading publications, at least one, that take about this many nanoseconds by the
+                estimate of `match_ns`. Computing and verifying in Python may each take as long again.
         """
+        self.matched = self.match_ns = 0
         if batch.count == 0:
             return empty_hits()
-        hits = self._search_computed(batch, buffer) if self._computations.used_by else self._search(batch, buffer)
-        return verified(hits, batch, self._exact) if self._exact and hits.count else hits
+        if self._selectivity.pinned_attributes:
+            self._selectivity.unpin()
+        limit_ns = _UNLIMITED_NS if work_max is None else work_max
+        search = self._search_computed if self._computations.used_by else self._search
+        hits = search(batch, buffer, limit_ns)
+        if self._exact and hits.count:
+            # Verification has a limit of its own. What the search has left could discard most of the hits.
+            hits, stopped, cost_ns = verified(hits, batch, self._exact, limit_ns)
+            self.match_ns += cost_ns
+            if stopped is not None:
+                self.matched = stopped
+        return hits
 
-    def _search_computed(self, batch: DecodedBatch, buffer: ReusableBuffer | None) -> Hits:
+    def _search_computed(self, batch: DecodedBatch, buffer: ReusableBuffer | None, limit_ns: int) -> Hits:
         if due := self._computations.due_in_python(batch):
+            each_ns = IN_PYTHON_NS * len(due)
+            count = min(max(limit_ns // each_ns, 1), batch.count)
             parts = []
-            for first, part in extended(batch, due):
-                parts.append(self._search(part, None if first else buffer))
+            for first, part in extended(batch, due, count):
+                parts.append(self._search(part, None if first else buffer, limit_ns))
                 if first:
                     parts[-1].runs[:, 0] += first
+                if self.matched < first + part.count:
+                    break
+            self.match_ns += each_ns * count
             hits = parts[0] if len(parts) == 1 else joined(parts)
         else:
-            hits = self._search(batch, buffer)
-        return self._search_computed(batch, buffer) if self._computations.take_undecided() else hits
+            hits = self._search(batch, buffer, limit_ns)
+        if not self._computations.take_undecided():
+            return hits
+        self.matched = 0
+        return self._search_computed(batch, buffer, limit_ns)
 
-    def _search(self, batch: DecodedBatch, buffer: ReusableBuffer | None) -> Hits:
-        count = batch.count
-        rows = _ROWS_MIN + int(1.125 * self._rows_per_publication * count)
+    def _search(self, batch: DecodedBatch, buffer: ReusableBuffer | None, limit_ns: int) -> Hits:
+        """Run the compiled search until `match_ns` reaches the limit, and add its publications to `matched`."""
+        rows = _ROWS_MIN + int(1.125 * self._rows_per_publication * batch.count)
         parts: list[Hits] = []
         first = 0
         while True:  # if the buffer fills up, continue from publication `first` in a larger one
             # Each row needs 8 bytes for an id and 24 for a run. Untouched pages cost no memory.
             words = HEAD + 4 * rows
             memory = Memory(words) if buffer is None or parts else buffer.take(words)
-            kernels.match(self._m, batch.payload, batch.at, first, memory.at, rows)
+            left_ns = limit_ns - self.match_ns
+            self.match_ns += kernels.match(self._m, batch.payload, batch.at, first, memory.at, rows, left_ns)
             found = Found(memory, rows)
             first, needed = found.stopped
             parts.append(found)
-            if first == count:
+            if not needed:
                 break
             rows = max(2 * rows, 2 * needed + _ROWS_MIN)
         hits = parts[0] if len(parts) == 1 else joined(parts)
-        self._rows_per_publication += 0.25 * (hits.count / count - self._rows_per_publication)
+        self.matched += first
+        self._rows_per_publication += 0.25 * (hits.count / first - self._rows_per_publication)
         return hits
 
+    def export_statistics(self) -> bytes | None:
+        """Return what the index has learnt about the publications, for `adopt_statistics`, or None if nothing."""
+        statistics = self._selectivity.export()
+        return None if statistics is None else msgspec.msgpack.encode(statistics)
+
+    def adopt_statistics(self, exported: bytes) -> None:
+        """File the filters that are added from now on by another index's statistics. This never changes what matches.
+
+        Has no effect if this index has matched a publication or adopted statistics before. The first `match` discards
+        the statistics that no filter needs by then.
+        """
+        self._selectivity.adopt(msgspec.msgpack.decode(exported, type=Statistics))
+
     def fold(self, units: int = _FOLD_UNITS) -> bool:
-        """Do optional idle-time maintenance: re-index filters and shrink tables. Return whether more remains.
+        """Do a step of background maintenance: re-index filters and shrink tables. Return whether more remains.
 
         `units` is the number of conjunctions to examine; 512 take less than 2 ms.
         """
@@ -166,6 +214,11 @@ class Index:
     def work(self) -> int:
         """Total maintenance work so far (words moved, conjunctions examined). Tests use it to bound pauses."""
         return self._get(layout.H_WORK)
+
+    @property
+    def wasted_verifications(self) -> int:
+        """How often a conjunction was verified and did not match. Tests use it to recognise a bad filing."""
+        return self._get(layout.H_WASTED)
 
     def memory_bytes(self) -> int:
         """Return the memory in use: the pages up to the last item of each region."""

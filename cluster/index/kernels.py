@@ -25,8 +25,11 @@ _ARGUMENTS = {
     "remove": 2,
     "pin": 3,
     "unpin": 2,
+    "pin_predicate": 7,
+    "unpin_predicate": 2,
+    "create_sample": 2,
     "sweep": 2,
-    "match": 6,
+    "match": 7,
     "answer": 6,
     "owned": 3,
 }

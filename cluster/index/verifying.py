@@ -7,7 +7,7 @@ import msgpack
 import numpy as np
 
 from cluster.index.batch import DecodedBatch
-from cluster.index.computing import Computations
+from cluster.index.computing import IN_PYTHON_NS, Computations
 from cluster.index.hits import Hits
 from cluster.index.kernel.layout import ENCODED_BYTES
 from cluster.language.computations import TERM_BYTES, Computation, with_derived, without_derived
@@ -58,23 +58,36 @@ def approximated(encoded: bytes, running: Computations) -> tuple[bytes, ExactFil
     return encode_normal(wider if all(wider) else ((),)), exact  # an empty conjunction matches everything
 
 
-def verified(hits: Hits, batch: DecodedBatch, filters: dict[int, ExactFilter]) -> Hits:
+class Verified(NamedTuple):
+    hits: Hits
+    stopped: int | None
+    """The first publication whose hits were not verified and are left out, if any."""
+    cost_ns: int
+
+
+def verified(hits: Hits, batch: DecodedBatch, filters: dict[int, ExactFilter], limit_ns: int) -> Verified:
     """Return the matches without the false positives of approximated filters.
 
-    `filters` has the exact filter of each subscription that is approximated.
+    `filters` has the exact filter of each subscription that is approximated. Verification stops between two
+    publications once its estimated time has reached `limit_ns`.
     """
     subscriptions = hits.ids().tolist()
     if filters.keys().isdisjoint(subscriptions):
-        return hits
+        return Verified(hits, None, 0)
     starts = [0, *accumulate(np.frombuffer(batch.lengths, "<u4").tolist())]
     kept = np.ones(hits.count, np.bool_)
     decoded = -1  # the index of the publication in `attributes`; none yet
     attributes: dict[str, Any] = {}
     complete: dict[str, Any] = {}  # `attributes`, and those derived by the computations in `done`
     done: set[str] = set()
+    stopped, cost_ns = None, 0
     for hit, (publication, subscription) in enumerate(zip(hits.publication.tolist(), subscriptions, strict=True)):
         if subscription in filters:
             if publication != decoded:
+                if cost_ns and cost_ns >= limit_ns:
+                    stopped = publication
+                    kept &= hits.publication < stopped
+                    break
                 decoded = publication
                 attributes = msgpack.unpackb(batch.payload[starts[publication] : starts[publication + 1]])
                 complete, done = attributes.copy(), set()
@@ -83,5 +96,9 @@ def verified(hits: Hits, batch: DecodedBatch, filters: dict[int, ExactFilter]) -
                 if name not in done:
                     done.add(name)
                     complete |= exact.computations[name].derive(attributes)
+                    cost_ns += IN_PYTHON_NS
             kept[hit] = normal_matches(exact.form, complete)
-    return hits if kept.all() else Hits.of(hits.publication[kept], hits.client[kept], hits.subscription[kept])
+            cost_ns += IN_PYTHON_NS
+    if not kept.all():
+        hits = Hits.of(hits.publication[kept], hits.client[kept], hits.subscription[kept])
+    return Verified(hits, stopped, cost_ns)

@@ -20,6 +20,7 @@ Matching:
     search            the main loop
     blocks            searches a cluster for one publication
     groups            searches a cluster for 16 publications at once
+    costs             estimates the time that a match has taken
     owned             drops hits of key groups that another matcher owns
     answering         writes the result columns
 

@@ -4,13 +4,12 @@
 selects its match bitmap. A *section* of that bitmap covers one leaf of 256 subscriptions in `order.py`.
 """
 
-from cluster.index.kernel import records, tiles
+from cluster.index.kernel import costs, records, tiles
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.layout import (
     BITS_STEP,
     C_POSITION,
     C_RECORD,
-    H_CHECKED,
     H_LEAVES,
     H_STAMP,
     H_WASTED,
@@ -213,7 +212,7 @@ def _verify(m: int, slot: int, items: int, guards: int, mask: int, payload: int)
             if records.holds(m, load64(m + C_RECORD + 8 * conjunction), payload):
                 held += 1
                 hit(m, slot, conjunction)
-    store64(m + H_CHECKED, load64(m + H_CHECKED) + checked)
+    costs.charge(m, costs.VERIFY_NS * checked)
     store64(m + H_WASTED, load64(m + H_WASTED) + checked - held)
     return held
 

@@ -5,7 +5,7 @@ below 2**53. A program that meets a larger number, or compares two values that a
 Python then supplies its value, and matches the batch again.
 """
 
-from cluster.index.kernel import programs
+from cluster.index.kernel import costs, programs
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.entries import BOOLEAN, DOUBLE, NIL
 from cluster.index.kernel.layout import (
@@ -73,6 +73,7 @@ def calculate(m: int, stamp: int, present: int) -> int:
         attribute = load64(program + 8 * programs.TARGET)
         if load64(m + LIVE + 16 * attribute) == stamp:  # Python has supplied the value
             continue
+        costs.charge(m, costs.PROGRAM_STEP_NS * load64(program + 8 * programs.STEPS))
         kind, result = _run(m, program, stamp)
         if kind == _UNDECIDED:
             store64(program + 8 * programs.UNDECIDED, 1)

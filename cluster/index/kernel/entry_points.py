@@ -15,6 +15,7 @@ from cluster.index.kernel.layout import (
     H_ATTRIBUTES_FREE,
     H_CLUSTERS,
     H_CLUSTERS_FREE,
+    H_MATCH_NS,
     H_PREDICATES,
     H_PREDICATES_FREE,
     K_BEFORE,
@@ -22,9 +23,11 @@ from cluster.index.kernel.layout import (
     P_LISTED,
     P_NEXT,
 )
+from cluster.index.kernel.machine import load64, store64
 from cluster.index.kernel.outcomes import PACKED
 
-# Number of conjunctions whose cluster choice is re-evaluated during each add and each match call.
+# Number of conjunctions whose cluster choice is re-evaluated during each add and each match call. The search adds
+# more in proportion to its own time.
 _SWEPT_PER_ADD = 2
 _SWEPT_PER_MATCH = 32
 
@@ -67,6 +70,21 @@ def unpin(m: int, attribute: int) -> int:
     return 0
 
 
+def pin_predicate(m: int, attribute: int, type_: int, kind: int, bits: int, body: int, size: int) -> int:
+    """Return the id of an equality or affix, valid until `unpin_predicate`. Without a body, `size` is -1."""
+    return predicates.add_predicate(m, type_, kind, attribute, bits, body, max(size, 0), size >= 0)
+
+
+def unpin_predicate(m: int, predicate: int) -> int:
+    predicates.drop_predicate(m, predicate)
+    predicates.settle(m)
+    return 0
+
+
+def create_sample(m: int, attribute: int) -> int:
+    return filing.create_sample(m, attribute)
+
+
 def sweep(m: int, steps: int) -> int:
     forgetting = numbers.forget(m, H_PREDICATES, H_PREDICATES_FREE, P_NEXT, P_LISTED, steps)
     if numbers.forget(m, H_ATTRIBUTES, H_ATTRIBUTES_FREE, A_NEXT, A_LISTED, steps):
@@ -76,9 +94,12 @@ def sweep(m: int, steps: int) -> int:
     return 1 if filing.sweep(m, steps) or forgetting else 0
 
 
-def match(m: int, payload: int, words: int, first: int, result: int, capacity: int) -> int:
+def match(m: int, payload: int, words: int, first: int, result: int, capacity: int, limit_ns: int) -> int:
+    """Match as `search.match` does, and return the estimated time in nanoseconds."""
+    store64(m + H_MATCH_NS, 0)
     filing.sweep(m, _SWEPT_PER_MATCH)
-    return search.match(m, payload, words, first, result, capacity)
+    search.match(m, payload, words, first, result, capacity, limit_ns)
+    return load64(m + H_MATCH_NS)
 
 
 def answer(payload: int, lengths: int, words: int, found: int, wanted: int, target: int) -> int:
@@ -89,4 +110,18 @@ def owned(found: int, owners: int, slot: int) -> int:
     return owning.owned(found, owners, slot)
 
 
-ENTRY_POINTS: list[Callable[..., int]] = [count_attributes, walk, add, remove, pin, unpin, sweep, match, answer, owned]
+ENTRY_POINTS: list[Callable[..., int]] = [
+    count_attributes,
+    walk,
+    add,
+    remove,
+    pin,
+    unpin,
+    pin_predicate,
+    unpin_predicate,
+    create_sample,
+    sweep,
+    match,
+    answer,
+    owned,
+]

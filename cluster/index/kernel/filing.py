@@ -10,12 +10,15 @@ An R-tree and its key are called a cluster. The choices are:
 The cost constants are nanoseconds per publication, and only need to be right within a factor of two.
 
 A predicate's *share* (selectivity) is the decayed fraction of publications that made it true. A range's comes from a
-sample of its attribute's values, seeded with filter bounds until publications arrive. An incremental `sweep`
-re-evaluates all conjunctions when the publication or conjunction count has multiplied, or when verifications have
-become much more frequent.
+sample of its attribute's values, seeded with filter bounds until publications with that attribute arrive.
+
+An incremental `sweep` re-evaluates all conjunctions when the publication or conjunction count has multiplied, or when
+searching has cost many times as much as a sweep. It takes a small part of the search time while it finds nothing to
+improve, and as long as the search itself while it finds waste. A badly filed index therefore corrects itself in a few
+hundred publications, whatever its size and its batches, and a well filed one hardly notices the sweep.
 """
 
-from cluster.index.kernel import tiles
+from cluster.index.kernel import costs, tiles
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.inputs import EQUAL, SET, STRING
 from cluster.index.kernel.layout import (
@@ -23,20 +26,21 @@ from cluster.index.kernel.layout import (
     A_SEEN,
     A_USES,
     A_VALUES,
+    A_WANTED,
     C_LEAF,
     C_RECORD,
     COUNTERS,
-    H_CHECKED,
     H_CONJUNCTIONS,
     H_PUBLICATIONS,
     H_RANDOM,
     H_REFILED,
+    H_SEARCH_NS,
     H_SWEEP,
-    H_SWEEP_CHECKED,
     H_SWEEP_CONJUNCTIONS,
-    H_SWEEP_ENDED,
+    H_SWEEP_CREDIT,
+    H_SWEEP_OUTDATED,
     H_SWEEP_PUBLICATIONS,
-    H_SWEEP_RATE,
+    H_SWEEP_SEARCH_NS,
     H_TOTAL,
     H_WORK,
     K_KEY,
@@ -77,6 +81,9 @@ from cluster.index.kernel.structures import (
     RANGE,
     RECORD_COUNT,
     RECORD_WORDS,
+    SAMPLE,
+    SAMPLE_COUNT,
+    SAMPLE_VALUES,
     TRUE,
     UPPER,
 )
@@ -84,17 +91,25 @@ from cluster.index.kernel.structures import (
 _VISIT_NS = 40.0  # to visit a cluster
 _COMPARE_NS = 0.15  # to compare one range of one entry
 _VERIFY_NS = 40.0  # to evaluate a record
-_SIBLINGS_MIN = 24  # with fewer siblings, FULL is chosen only for a conjunction with one constraint
+_SIBLINGS_MIN = 24  # the siblings that justify the memory of a FULL cluster
+_SIBLINGS_MIN_UNSELECTIVE = 6  # the same, if the conjunction's best single key has a share of at least _UNSELECTIVE
+_UNSELECTIVE = 0.2
 _MOVE_BELOW = 0.6  # a sweep moves a conjunction if the new cost is below this fraction of the old
 _PRIOR = 16.0  # weight of the initial selectivity estimates, in publications
 _COUNTERS = 1 << 18
 _PLANNED_MAX = 8  # maximum predicates, and maximum ranges, considered per conjunction
 _INFINITY = float("inf")
 
-# An attribute's value sample: word 1 is the count, followed by up to 64 sorted doubles.
-SAMPLE = 64
-_SAMPLE_COUNT, _SAMPLE_VALUES = 8, 16
 _SAMPLE_FROM_USES = 16  # an attribute with fewer references has no sample
+_WANTED = 512  # a new sample takes this many published values in a row
+_WANTED_WHEN_LEARNT = _WANTED - 2 * SAMPLE  # by then, they have replaced seven in eight of its filter bounds
+
+_PATIENT_STEP_NS = 32 * costs.SWEEP_STEP_NS
+"""The search time per conjunction that makes a sweep due, and that earns a step while the sweep saves nothing."""
+_PAYBACK = 8192.0
+"""A sweep runs at full speed while its moves will save its own time within this many publications."""
+_STEPS_MAX = 512  # conjunctions examined after one publication, which takes about a millisecond
+_SWEEP_OVERHEAD = 1024  # a sweep counts as this many more steps, so that a tiny index does not sweep all the time
 
 # Field offsets in S_PLAN, which describes the conjunction being filed.
 _N_PREDICATES, _N_RANGES, _N_OTHERS, _OTHER_ATTRIBUTE, _SIGNATURE = 0, 8, 16, 24, 32
@@ -139,8 +154,8 @@ def predicate_share(m: int, predicate: int) -> float:
 def add_to_sample(m: int, attribute: int, value: float) -> None:
     """Insert a value into an attribute's sorted sample, replacing a random value if the sample is full."""
     sample = load64(m + A_SAMPLE + 8 * attribute)
-    count = load64(m + sample + _SAMPLE_COUNT)
-    start = m + sample + _SAMPLE_VALUES
+    count = load64(m + sample + SAMPLE_COUNT)
+    start = m + sample + SAMPLE_VALUES
     place = count
     if count == SAMPLE:
         seed = fold_multiply(load64(m + H_RANDOM) + 0x1E3779B97F4A7C15, 0x2D358DCCAA6C78A5)
@@ -150,7 +165,7 @@ def add_to_sample(m: int, attribute: int, value: float) -> None:
             store_double(start + 8 * place, load_double(start + 8 * place + 8))
             place += 1
     else:
-        store64(m + sample + _SAMPLE_COUNT, count + 1)
+        store64(m + sample + SAMPLE_COUNT, count + 1)
     while place and load_double(start + 8 * place - 8) > value:
         store_double(start + 8 * place, load_double(start + 8 * place - 8))
         place -= 1
@@ -158,10 +173,31 @@ def add_to_sample(m: int, attribute: int, value: float) -> None:
 
 
 @compiled
+def add_to_new_sample(m: int, attribute: int, value: float) -> None:
+    """Insert a published value into a sample that still takes every value (A_WANTED)."""
+    add_to_sample(m, attribute, value)
+    wanted = load32(m + A_WANTED + 4 * attribute) - 1
+    store32(m + A_WANTED + 4 * attribute, wanted)
+    if wanted == _WANTED_WHEN_LEARNT:
+        store64(m + H_SWEEP_OUTDATED, 1)
+
+
+@compiled
+def create_sample(m: int, attribute: int) -> int:
+    """Return the ref of an attribute's sample, after creating an empty one if it has none."""
+    sample = load64(m + A_SAMPLE + 8 * attribute)
+    if sample == 0:
+        sample = acquire(m, SAMPLE_VALUES + 8 * SAMPLE, A_SAMPLE + 8 * attribute, PLAIN)
+        store64(m + sample + SAMPLE_COUNT, 0)
+        store32(m + A_WANTED + 4 * attribute, _WANTED)
+    return sample
+
+
+@compiled
 def _rank(m: int, sample: int, value: float) -> float:
     """Return the interpolated fraction of a sample's values that are below `value`."""
-    count = load64(m + sample + _SAMPLE_COUNT)
-    start = m + sample + _SAMPLE_VALUES
+    count = load64(m + sample + SAMPLE_COUNT)
+    start = m + sample + SAMPLE_VALUES
     low = 0
     high = count
     while low < high:
@@ -184,7 +220,7 @@ def _rank(m: int, sample: int, value: float) -> float:
 def range_share(m: int, attribute: int, low: float, high: float) -> float:
     """Estimate the fraction of an attribute's published values that fall in a range."""
     sample = load64(m + A_SAMPLE + 8 * attribute)
-    if sample == 0 or load64(m + sample + _SAMPLE_COUNT) < 16:
+    if sample == 0 or load64(m + sample + SAMPLE_COUNT) < 16:
         return 0.1 if low > -_INFINITY and high < _INFINITY else 0.5
     share = _rank(m, sample, high) - _rank(m, sample, low)
     return min(1.0, max(share, 1e-4))
@@ -192,14 +228,13 @@ def range_share(m: int, attribute: int, low: float, high: float) -> float:
 
 @compiled
 def _sample_bounds(m: int, attribute: int, low: float, high: float) -> None:
-    """Add a filter's bounds to an attribute's value sample, as a stand-in until enough publications have been seen."""
+    """Add a filter's bounds to an attribute's value sample, as a stand-in until enough values have been published."""
     sample = load64(m + A_SAMPLE + 8 * attribute)
     if sample == 0:
         if load32(m + A_USES + 4 * attribute) < _SAMPLE_FROM_USES:
             return
-        sample = acquire(m, _SAMPLE_VALUES + 8 * SAMPLE, A_SAMPLE + 8 * attribute, PLAIN)
-        store64(m + sample + _SAMPLE_COUNT, 0)
-    if load64(m + sample + _SAMPLE_COUNT) == SAMPLE and load64(m + H_PUBLICATIONS) > SAMPLE:
+        sample = create_sample(m, attribute)
+    if load64(m + sample + SAMPLE_COUNT) == SAMPLE and load32(m + A_WANTED + 4 * attribute) < _WANTED - SAMPLE:
         return
     if low > -_INFINITY:
         add_to_sample(m, attribute, low)
@@ -326,6 +361,17 @@ def _one_range_cost(m: int, index: int) -> float:
 
 
 @compiled
+def _has_enough_siblings(m: int, single_share: float) -> bool:
+    """Return whether FULL may be chosen for a conjunction whose best single key has this share."""
+    siblings = load32(_counter(m))
+    if siblings >= _SIBLINGS_MIN:
+        return True
+    # Unrelated conjunctions share counters, which in a large index would pass for a few siblings.
+    unrelated = 4 * load64(m + H_CONJUNCTIONS) // _COUNTERS
+    return single_share >= _UNSELECTIVE and siblings >= _SIBLINGS_MIN_UNSELECTIVE + unrelated
+
+
+@compiled
 def _choose(m: int) -> None:
     """Choose the index key with the lowest estimated matching cost for a conjunction.
 
@@ -337,19 +383,22 @@ def _choose(m: int) -> None:
     best = REST
     best_index = 0
     best_cost = _INFINITY
+    best_share = 1.0
     if predicates:
         best = ONE_PREDICATE
         best_index = _best_predicate(m)
         best_cost = _one_predicate_cost(m, best_index)
+        best_share = load_double(plan + _PREDICATES + _BYTES_PREDICATE * best_index + _SHARE)
     for index in range(ranges):
         cost = _one_range_cost(m, index)
         if cost < best_cost:
             best = ONE_RANGE
             best_index = index
             best_cost = cost
+            best_share = load_double(plan + _RANGES + _BYTES_RANGE * index + _RANGE_SHARE)
     if predicates + ranges:
         alone = predicates + ranges + load64(plan + _N_OTHERS) == 1
-        if alone or load32(_counter(m)) >= _SIBLINGS_MIN:
+        if alone or _has_enough_siblings(m, best_share):
             cost = _full_cost(m)
             if alone or cost < best_cost:
                 best = FULL
@@ -515,23 +564,25 @@ def _present_cost(m: int, cluster: int) -> float:
 
 
 @compiled
-def _refile(m: int, conjunction: int) -> None:
-    """Move a conjunction to another R-tree, if matching it there is clearly cheaper."""
+def _refile(m: int, conjunction: int) -> float:
+    """Move a conjunction to another R-tree, if matching it there is clearly cheaper. Return the cost saved."""
     _plan(m, load64(m + C_RECORD + 8 * conjunction))
     if load64(m + S_PLAN + _N_PREDICATES) + load64(m + S_PLAN + _N_RANGES) < 1:
-        return
+        return 0.0
     _choose(m)
     leaf = load64(m + C_LEAF + 8 * conjunction) >> 6
     cluster = load64(m + leaf + B_CLUSTER)
     cost = load_double(m + S_PLAN + _BEST_COST)
-    if cost >= _MOVE_BELOW * _present_cost(m, cluster):
-        return
+    present_cost = _present_cost(m, cluster)
+    if cost >= _MOVE_BELOW * present_cost:
+        return 0.0
     _make_key(m)
     if tiles.find_cluster(m, False) == cluster:
-        return
+        return 0.0
     tiles.remove(m, conjunction)
     _enter(m, conjunction)
     store64(m + H_REFILED, load64(m + H_REFILED) + 1)
+    return min(present_cost - cost, _VERIFY_NS)  # the present cost may be infinite
 
 
 @compiled
@@ -544,14 +595,9 @@ def _sweep_is_due(m: int) -> bool:
         return True
     if conjunctions >= 2 * load64(m + H_SWEEP_CONJUNCTIONS) + 512:
         return True
-    since = publications - load64(m + H_SWEEP_ENDED)
-    if since < 1024:
-        return False
-    rate = (load64(m + H_CHECKED) - load64(m + H_SWEEP_CHECKED)) / since
-    if rate > 2.0 * load_double(m + H_SWEEP_RATE) + 32.0:
-        store_double(m + H_SWEEP_RATE, rate)
-        return True
-    return False
+    # A sweep is likely to pay if the last one relied on filter bounds, so it then waits only as long as it will take.
+    step_ns = costs.SWEEP_STEP_NS if load64(m + H_SWEEP_OUTDATED) else _PATIENT_STEP_NS
+    return load64(m + H_SEARCH_NS) - load64(m + H_SWEEP_SEARCH_NS) >= step_ns * (conjunctions + _SWEEP_OVERHEAD)
 
 
 @compiled
@@ -569,17 +615,36 @@ def sweep(m: int, steps: int) -> bool:
         at = 1
         store64(m + H_SWEEP_CONJUNCTIONS, load64(m + H_CONJUNCTIONS))
         store64(m + H_SWEEP_PUBLICATIONS, load64(m + H_PUBLICATIONS))
+        store64(m + H_SWEEP_OUTDATED, 0)
     last = load64(m + H_CONJUNCTIONS)
+    credit = load_double(m + H_SWEEP_CREDIT)
     for _ in range(steps):
         if at > last:
             break
-        _refile(m, at)
+        costs.charge(m, costs.SWEEP_STEP_NS)
+        credit = max(credit - 1.0, 0.0) + _refile(m, at) * (_PAYBACK / costs.SWEEP_STEP_NS)
         at += 1
     store64(m + H_WORK, load64(m + H_WORK) + steps)
     if at > last:
         store64(m + H_SWEEP, 0)
-        store64(m + H_SWEEP_ENDED, load64(m + H_PUBLICATIONS))
-        store64(m + H_SWEEP_CHECKED, load64(m + H_CHECKED))
+        store64(m + H_SWEEP_SEARCH_NS, load64(m + H_SEARCH_NS))
+        store_double(m + H_SWEEP_CREDIT, 0.0)
         return False
     store64(m + H_SWEEP, at)
+    store_double(m + H_SWEEP_CREDIT, credit)
     return True
+
+
+@compiled
+def sweep_after_search(m: int, search_ns: int, publications: int) -> None:
+    """Advance a sweep that is due, for at most as long as the search of the latest publications has taken."""
+    before_ns = load64(m + H_SEARCH_NS)
+    after_ns = before_ns + search_ns
+    store64(m + H_SEARCH_NS, after_ns)
+    # Most searches are shorter than a step, so this counts the multiples of a step's time that the total has passed.
+    if load_double(m + H_SWEEP_CREDIT) >= 1.0:
+        steps = after_ns // costs.SWEEP_STEP_NS - before_ns // costs.SWEEP_STEP_NS
+    else:
+        steps = after_ns // _PATIENT_STEP_NS - before_ns // _PATIENT_STEP_NS
+    if steps:
+        sweep(m, min(steps, _STEPS_MAX * publications))

@@ -69,6 +69,7 @@ A_VALUES = _region()  # u32: number of equality predicates on the attribute
 A_LISTED = _region()  # u32: the attribute's first filed string condition
 A_VERSION = _region()  # incremented when the A_LISTED list changes, to invalidate the cache
 A_SAMPLE = _region()  # ref of the sample of values; 0 for rarely used attributes
+A_WANTED = _region()  # u32: how many more published values the sample takes before it begins to skip most
 A_AFFIXES = _region()  # ref of the counts of PREFIX and SUFFIX predicates by length, or 0
 A_SEEN = _region()  # double: decayed count of publications that had the attribute
 A_KIND = _region()  # the value's kind in the current publication
@@ -126,16 +127,16 @@ POOL = _region()  # first of the pools of blocks, by size. See pool.py
     H_TOTAL,  # double: weight of all publications
     H_PUBLICATIONS,
     H_RANDOM,  # state of the random generator for the samples
-    H_EVENTS,  # unused
-    H_CHECKED,  # number of conjunction records verified
     H_WASTED,  # number of verified records that did not match
+    H_SEARCH_NS,  # the estimated time of all searches so far, without their hits
+    H_MATCH_NS,  # the estimated time of the current match call; see costs.py
     H_WORK,  # total maintenance work: words moved, conjunctions examined
     H_SWEEP,  # next conjunction for the refiling sweep, or 0 if no sweep is running
     H_SWEEP_CONJUNCTIONS,  # conjunction count at the start of the last sweep
     H_SWEEP_PUBLICATIONS,  # publication count at the start of the last sweep
-    H_SWEEP_CHECKED,  # H_CHECKED when the last sweep ended
-    H_SWEEP_ENDED,  # publication count at the end of the last sweep
-    H_SWEEP_RATE,  # double: verifications per publication before the last sweep
+    H_SWEEP_SEARCH_NS,  # H_SEARCH_NS when the last sweep ended
+    H_SWEEP_CREDIT,  # double: how many more steps the savings of the running sweep have paid for
+    H_SWEEP_OUTDATED,  # whether published values have replaced a sample's filter bounds since the last sweep began
     H_REFILED,  # conjunctions moved by sweeps
     H_FREED,  # number of attribute ids in S_FREED
     H_CACHE_BYTES,

@@ -13,7 +13,7 @@ a cluster is filed under them, and are otherwise evaluated on demand by `is_true
 A predicate's `meta` is `type | kind << 8 | attribute << 16`. Its *body* holds its string, or its members as u32.
 """
 
-from cluster.index.kernel import numbers, strings, table
+from cluster.index.kernel import costs, numbers, strings, table
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.entries import DOUBLE, NEGATIVE, TEXT, WHOLE
 from cluster.index.kernel.inputs import EQUAL, PREFIX, SET, STRING, SUFFIX
@@ -34,6 +34,7 @@ from cluster.index.kernel.layout import (
     A_USES,
     A_VALUES,
     A_VERSION,
+    A_WANTED,
     H_ATTRIBUTE_BUCKETS,
     H_ATTRIBUTES,
     H_ATTRIBUTES_FREE,
@@ -142,6 +143,7 @@ def add_attribute(m: int, address: int, length: int) -> int:
     store32(m + A_VALUES + 4 * attribute, 0)
     store32(m + A_LISTED + 4 * attribute, 0)
     store64(m + A_SAMPLE + 8 * attribute, 0)
+    store32(m + A_WANTED + 4 * attribute, 0)
     store64(m + A_AFFIXES + 8 * attribute, 0)
     store64(m + A_SEEN + 8 * attribute, 0)
     store64(m + LIVE + 16 * attribute, 0)
@@ -422,6 +424,7 @@ def is_true(m: int, predicate: int, payload: int) -> bool:
         elif load64(m + A_KIND + 8 * attribute) == TEXT:
             bits = load64(m + A_BITS + 8 * attribute)
             body = load64(m + P_BODY + 8 * predicate)
+            costs.charge(m, costs.STRING_TEST_NS + (bits >> 32))
             holds = strings.holds(
                 m + body + BODY_DATA, load64(m + body + BODY_LENGTH), payload + (bits & _LOW_32), bits >> 32
             )

@@ -11,7 +11,7 @@ numbers a publication within that group. In the read phase, a `leaf` is a sectio
 and a `row` is an index into the output's subscription ids.
 """
 
-from cluster.index.kernel import blocks, groups, predicates, setting
+from cluster.index.kernel import blocks, costs, filing, groups, predicates, setting
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.entries import ACCEPTED, ENTRY_BYTES
 from cluster.index.kernel.layout import (
@@ -23,6 +23,7 @@ from cluster.index.kernel.layout import (
     H_GROUP,
     H_GROUPING,
     H_LEAVES,
+    H_MATCH_NS,
     H_ROWS,
     H_STAMP,
     H_WEIGHT,
@@ -93,8 +94,11 @@ def _visit(m: int, slot: int, first: int, payload: int) -> int:
     """
     stamp = load64(m + H_STAMP)
     hits = 0
+    clusters = 0
+    leaves = 0  # of single-leaf trees, which S_LOOKED does not count
     cluster = first
     while cluster:
+        clusters += 1
         key = m + load64(m + K_KEY + 8 * cluster)
         root = load64(m + K_ROOT + 8 * cluster)
         height = load32(m + K_HEIGHT + 4 * cluster)
@@ -123,8 +127,10 @@ def _visit(m: int, slot: int, first: int, payload: int) -> int:
             continue
         if height == 0:
             hits += blocks.search_leaf(m, slot, m + root, words, columns, columns == 0, payload)
+            leaves += 1
         else:
             hits += blocks.search_tree(m, slot, root, height, words, columns, payload)
+    costs.charge(m, costs.CLUSTER_NS * clusters + costs.LEAF_NS * leaves)
     return hits
 
 
@@ -389,6 +395,7 @@ def _search_one(m: int, slot: int, payload: int, entries: int, start: int) -> in
     begin = load64(start)
     attributes = load64(start + 8) - begin
     present, active = setting.set_values(m, slot, payload, entries + ENTRY_BYTES * begin, attributes)
+    store64(m + S_LOOKED, 0)
     hits = _visit(m, slot, load32(m + H_ALWAYS), payload)
     for index in range(active):
         cluster = load32(m + P_CLUSTERS + 4 * load32(m + S_ACTIVE + 4 * index))
@@ -398,15 +405,17 @@ def _search_one(m: int, slot: int, payload: int, entries: int, start: int) -> in
         cluster = load32(m + A_CLUSTERS + 4 * load32(m + S_PRESENT + 4 * index))
         if cluster:
             hits += _visit(m, slot, cluster, payload)
+    costs.charge(m, costs.PUBLICATION_NS + costs.ATTRIBUTE_NS * attributes + costs.LEAF_NS * load64(m + S_LOOKED))
     return hits
 
 
 @compiled
-def match(m: int, payload: int, words: int, first: int, result: int, capacity: int) -> int:
-    """Match a batch's publications from index `first` on, and return the number of hits.
+def match(m: int, payload: int, words: int, first: int, result: int, capacity: int, limit_ns: int) -> None:
+    """Match a batch's publications from index `first` on.
 
     Writes a header (the F_* fields) to `result`, then `capacity` words for subscription ids, then the runs. Stops
     before the first publication whose hits may not fit; the header has its index and an upper bound on its hits.
+    Also stops after the group with which H_MATCH_NS reaches `limit_ns`, and then reports an upper bound of 0.
     `words` is the output of `walk`.
     """
     count = load64(words + W_COUNT)
@@ -420,6 +429,7 @@ def match(m: int, payload: int, words: int, first: int, result: int, capacity: i
     if load_double(m + H_WEIGHT) > _WEIGHT_MAX:
         setting.fade(m)
     while place < count and needed == 0:
+        began_ns = load64(m + H_MATCH_NS)
         size = min(SLOTS, count - place) if load64(m + H_GROUPING) else 1
         store64(m + H_GROUP, load64(m + H_GROUP) + 1)
         store64(m + H_ROWS, 0)
@@ -428,8 +438,11 @@ def match(m: int, payload: int, words: int, first: int, result: int, capacity: i
             if load64(reasons + 8 * (place + slot)) == ACCEPTED:
                 hits = _search_one(m, slot, payload, entries, starts + 8 * (place + slot))
             store64(m + S_HITS + 8 * slot, hits)
+        leaves = _search_group(m, payload)
+        costs.charge(m, costs.LEAF_NS * leaves)
         # With few leaves per publication, separate hit bitmaps cost more than group search saves.
-        store64(m + H_GROUPING, 1 if _search_group(m, payload) > _GROUPED_FROM * size else 0)
+        store64(m + H_GROUPING, 1 if leaves > _GROUPED_FROM * size else 0)
+        first_row = row
         groups.read_marks(m, size)
         together = 0  # bitmask of the slots whose ids `_read_together` writes
         for slot in range(size):
@@ -452,10 +465,14 @@ def match(m: int, payload: int, words: int, first: int, result: int, capacity: i
             _read_together(m, together, subscriptions)
         if needed == 0:
             place += size
+        # Sweeping here, and not after the batch, lets the rest of a large batch gain from it.
+        filing.sweep_after_search(m, load64(m + H_MATCH_NS) - began_ns, size)
+        costs.charge(m, costs.HIT_NS * (row - first_row))
+        if load64(m + H_MATCH_NS) >= limit_ns:
+            break
     store64(result + F_HITS, row)
     store64(result + F_RUNS, run_count)
     store64(result + F_HITS_AT, subscriptions)
     store64(result + F_RUNS_AT, runs)
     store64(result + F_STOPPED, place)
     store64(result + F_NEEDED, needed)
-    return row

@@ -13,7 +13,7 @@ String predicates are tested one by one, so a direct-mapped cache stores which o
                       16: the value, padded to a multiple of 8 bytes, and then the true predicates (u32 each)
 """
 
-from cluster.index.kernel import calculating, filing, predicates, strings
+from cluster.index.kernel import calculating, costs, filing, predicates, strings
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.entries import BOOLEAN, ENTRY_BYTES, ENTRY_DERIVED, ENTRY_NAME, ENTRY_VALUE, NIL, TEXT
 from cluster.index.kernel.inputs import PREFIX
@@ -30,6 +30,7 @@ from cluster.index.kernel.layout import (
     A_TOKEN,
     A_VALUES,
     A_VERSION,
+    A_WANTED,
     CACHE,
     H_ATTRIBUTES,
     H_CACHE_BYTES,
@@ -102,6 +103,7 @@ def _mark_strings(m: int, attribute: int, key: int, text: int, length: int, acti
         predicate = load32(m + A_LISTED + 4 * attribute)
         while predicate:
             body = load64(m + P_BODY + 8 * predicate)
+            costs.charge(m, costs.STRING_TEST_NS + length)
             if strings.holds(m + body + BODY_DATA, load64(m + body + BODY_LENGTH), text, length):
                 store32(m + S_TRUE + 4 * true_count, predicate)
                 true_count += 1
@@ -245,8 +247,8 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
     if load64(m + H_PROGRAM_COUNT):
         present = calculating.calculate(m, stamp, present)
     active = 0
-    # The samples of values fill quickly at the start, and then take one publication in 32.
-    sampled = publications < 512 or publications & 31 == 0
+    # A new sample takes every value of its attribute, and later those of one publication in 32.
+    sampled = publications & 31 == 0
     for index in range(present):
         attribute = load32(m + S_PRESENT + 4 * index)
         seen = m + A_SEEN + 8 * attribute
@@ -260,7 +262,9 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
         elif kind > BOOLEAN:
             number = load_double(m + A_NUMBER + 8 * attribute)
             _put_in_row(m, attribute, slot, number)
-            if sampled and load64(m + A_SAMPLE + 8 * attribute):
+            if load32(m + A_WANTED + 4 * attribute):
+                filing.add_to_new_sample(m, attribute, number)
+            elif sampled and load64(m + A_SAMPLE + 8 * attribute):
                 filing.add_to_sample(m, attribute, number)
         token = 0  # the equality predicate that this value makes true, if any
         if kind != NIL and load32(m + A_VALUES + 4 * attribute):

@@ -22,6 +22,10 @@ BY_NOTHING, BY_ATTRIBUTE, BY_PREDICATE, BY_ATTRIBUTE_RESIDUE = 0, 1, 2, 3  # acc
 RECORD_COUNT, RECORD_WORDS = 8, 16
 TRUE, RANGE, KINDS, EXACT, NOT_IN, NOT_STRING, NEAR = range(1, 8)
 
+# An attribute's sample of values: a count, followed by up to SAMPLE sorted doubles. See filing.py.
+SAMPLE = 64
+SAMPLE_COUNT, SAMPLE_VALUES = 8, 16
+
 LINK_NEXT = 4  # offset of the next node's id in a node of LINKS
 BODY_LENGTH, BODY_DATA = 8, 16  # field offsets of a body: a block of length-prefixed bytes
 BODY_BYTES_MAX = POOL_SIZES[-1] - BODY_DATA

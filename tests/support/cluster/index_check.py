@@ -307,6 +307,8 @@ class _Checker:
     def _check_predicates(self) -> None:
         predicates = self._table(at.H_PREDICATE_BUCKETS, at.P_HEADS, at.P_NEXT, at.P_HASH)
         assert len(predicates) == self._get(at.H_PREDICATES_LIVE)
+        for predicate in self._index._selectivity.pinned_predicates:
+            self._use(self._predicate_uses, predicate)
         owners: dict[int, set[int]] = {}
         strings: dict[int, set[int]] = {}
         values: dict[int, int] = {}
@@ -355,6 +357,8 @@ class _Checker:
         attributes = self._table(at.H_ATTRIBUTE_BUCKETS, at.A_HEADS, at.A_NEXT, at.A_HASH)
         assert len(attributes) == self._get(at.H_ATTRIBUTES_LIVE)
         assert self._get(at.H_FREED) == 0, "attributes without uses were not freed"
+        for attribute in self._index._selectivity.pinned_attributes:
+            self._use(self._attribute_uses, attribute)
         names = {}
         for attribute in attributes:
             assert self._get32(at.A_USES + 4 * attribute) == self._attribute_uses.pop(attribute, 0) > 0
