@@ -2,6 +2,7 @@
 
     uv run python -m bench.match --workload geofence --subscriptions 100000
     uv run python -m bench.match --workload silbops --subscriptions 10000 --engine all --json
+    uv run python -m bench.match --workload heavy --subscriptions 20000 --cold
 
     index  cluster.index.Index, timed from encoded publications to sorted hits
     numpy  vectorised brute force; decoding is not timed
@@ -11,18 +12,26 @@ Each engine gets the subscriptions one by one and is warmed up with all publicat
 reorganise itself. The result is the median of `--repeats` runs. The exit status is 1 if the engines' checksums (the sum
 of all matching ids, modulo 2**64) differ.
 
+`--cold` measures instead how soon a new index is as fast as a warm one, in batches of 1, `--batch` and 1,000. It times
+the first `--publications` and as many after them, and checks the matches of both against numpy. The index starts as:
+
+    new      one that has seen no publication, like a matcher that was restored after a crash
+    late     one that has seen many publications, but none with the attributes of these filters
+    adopted  one that has adopted the statistics of the warm index, like a new copy or partition
+
 On the sgim workload, page table lookups take almost half of the index's traversal time. Huge pages saved 9 to 23 %
 there, but cost 1 to 2 MB for each of about 20 tables, so the index does not use them.
 """
 
 import argparse
 import gc
+import itertools
 import json
 import random
 import statistics
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
@@ -36,10 +45,14 @@ from bench.common.machine_lock import run_alone
 from bench.common.numpy_scan import NumpyScan
 from bench.common.scan import Scan
 from cluster.index import DecodedBatch, Hits, Index, warm
+from cluster.language.encoding import encode_normal
 from cluster.language.normal import NormalForm
 
 CHUNK = 2000  # filters generated at a time, to bound memory use
 REMOVED_MAX = 20_000
+COLD_PUBLICATIONS = 3000
+COLD_STARTS = ("new", "late", "adopted")
+LARGE_BATCH = 1000
 
 
 class Engine(Protocol):
@@ -68,6 +81,8 @@ def make_engine(name: str) -> Engine:
 
 def main(arguments: list[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
+    if options.cold:
+        return _main_cold(options)
     engines = {None: ["index", "numpy"], "all": ["index", "numpy", "scan"]}.get(options.engine, [options.engine])
     if options.publications is None:
         options.publications = 2000 if options.subscriptions <= 20_000 else 1000
@@ -93,9 +108,22 @@ def main(arguments: list[str] | None = None) -> int:
     return 0
 
 
-def _source(options: argparse.Namespace) -> workloads.Source:
+def _main_cold(options: argparse.Namespace) -> int:
+    options.publications = options.publications or COLD_PUBLICATIONS
+    rows = measure_cold(options)
+    if options.json:
+        print(json.dumps({**_described(options), "rows": rows}))
+    else:
+        _print_rows(options, list(rows[0]), rows)
+    if not all(row["correct"] for row in rows):
+        print("the index and numpy differ", file=sys.stderr)
+        return 1
+    return 0
+
+
+def _source(options: argparse.Namespace, parts: int = 1) -> workloads.Source:
     made = workloads.source(
-        options.workload, options.subscriptions, options.publications, options.seed, options.distribution
+        options.workload, options.subscriptions, parts * options.publications, options.seed, options.distribution
     )
     return made if options.permission is None else workloads.permitted(made, options.permission, options.seed)
 
@@ -127,10 +155,7 @@ def measure(name: str, options: argparse.Namespace) -> dict[str, Any]:
         if len(forms) == CHUNK:
             add_all()
     add_all()
-    packed = [msgpack.packb(publication) for publication in made.publications()]
-    parts = [packed[begin : begin + options.batch] for begin in range(0, len(packed), options.batch)]
-    batches = [(np.array([len(one) for one in part], "<u4").tobytes(), b"".join(part)) for part in parts]
-    matches = _matches(engine, batches)
+    matches = _matches(engine, _batches(made.publications(), options.batch))
     hits = 0
     checksum = 0
     for match in matches:
@@ -164,6 +189,78 @@ def measure(name: str, options: argparse.Namespace) -> dict[str, Any]:
         "remove_us": _remove(engine, options),
         "bytes_per_subscription": round(bytes_per_subscription, 1),
     }
+
+
+def measure_cold(options: argparse.Namespace) -> list[dict[str, Any]]:
+    """Return a row for each batch size and start. Times are the medians of `--repeats` indexes, in CPU time."""
+    warm()
+    made, count = _source(options, parts=2), options.publications
+    scan, forms = NumpyScan(), []
+    for subscription, conditions in enumerate(made.conditions):
+        form = workloads.form(conditions)
+        scan.add(subscription, form, subscription % options.clients)
+        forms.append(encode_normal(form))
+    publications = made.publications()
+    halves = publications[:count], publications[count:]
+    expected = [_timed(scan, _batches(half, options.batch))[1] for half in halves]
+    del scan
+
+    def filled(index: Index) -> Index:
+        for subscription, encoded in enumerate(forms):
+            index.add_encoded(subscription, encoded, subscription % options.clients)
+        return index
+
+    warm_index = filled(Index())
+    for _ in range(3):
+        _timed(warm_index, _batches(publications, options.batch))
+        while warm_index.fold():
+            pass
+    rows = []
+    for size, start in itertools.product(sorted({1, options.batch, LARGE_BATCH}), COLD_STARTS):
+        first, then = (_batches(half, size) for half in halves)
+        runs, is_correct = [], True
+        for _ in range(options.repeats):
+            index = filled(_started(start, warm_index))
+            seconds, checksums = zip(_timed(index, first), _timed(index, then), _timed(warm_index, then), strict=True)
+            is_correct &= list(checksums) == [*expected, expected[1]]
+            runs.append([one / count * 1e6 for one in seconds])
+        first_us, then_us, warm_us = (round(statistics.median(column), 1) for column in zip(*runs, strict=True))
+        ratios = [round(run[1] / run[2], 2) for run in runs]
+        rows.append(
+            {"batch": size, "start": start, "first_us": first_us, "then_us": then_us, "warm_us": warm_us}
+            | {"ratio": round(statistics.median(ratios), 2), "ratio_min": min(ratios), "ratio_max": max(ratios)}
+            | {"correct": is_correct}
+        )
+    return rows
+
+
+def _started(start: str, warm_index: Index) -> Index:
+    """Return an index without subscriptions, in the state that one of COLD_STARTS names."""
+    index = Index()
+    if start == "late":
+        others = DecodedBatch.of([{"other": 1}] * LARGE_BATCH)
+        for _ in range(100):
+            index.match(others)
+    elif start == "adopted" and (exported := warm_index.export_statistics()):
+        index.adopt_statistics(exported)
+    return index
+
+
+def _timed(engine: Engine, batches: list[tuple[bytes, bytes]]) -> tuple[float, int]:
+    """Match each batch once, and return the CPU time in seconds and the sum of the matching ids."""
+    seconds, checksum = 0.0, 0
+    for match in _matches(engine, batches):
+        begin = time.thread_time()
+        hits = match()
+        seconds += time.thread_time() - begin
+        checksum += int(hits.subscription.sum(dtype=np.uint64))
+    return seconds, checksum
+
+
+def _batches(publications: list[workloads.Publication], size: int) -> list[tuple[bytes, bytes]]:
+    """Return the lengths and the payload of each batch."""
+    parts = itertools.batched(map(msgpack.packb, publications), size, strict=False)
+    return [(np.array([len(one) for one in part], "<u4").tobytes(), b"".join(part)) for part in parts]
 
 
 def _matches(engine: Engine, batches: list[tuple[bytes, bytes]]) -> list[Callable[[], Hits]]:
@@ -218,9 +315,6 @@ def _described(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def _print_table(options: argparse.Namespace, results: dict[str, dict[str, Any]], ratio: float | None) -> None:
-    described = _described(options)
-    print(", ".join(f"{key} {value}" for key, value in described.items() if key != "environment"))
-    print(", ".join(f"{key} {value}" for key, value in described["environment"].items()))
     columns = (
         "engine",
         "us_per_publication",
@@ -233,19 +327,28 @@ def _print_table(options: argparse.Namespace, results: dict[str, dict[str, Any]]
         "bytes_per_subscription",
         "checksum",
     )
-    rows = [columns, *[tuple(str(result[column]) for column in columns) for result in results.values()]]
+    _print_rows(options, columns, results.values())
+    if ratio is not None:
+        print(f"ratio numpy / index: {ratio}")
+
+
+def _print_rows(options: argparse.Namespace, columns: Sequence[str], results: Iterable[dict[str, Any]]) -> None:
+    described = _described(options)
+    print(", ".join(f"{key} {value}" for key, value in described.items() if key != "environment"))
+    print(", ".join(f"{key} {value}" for key, value in described["environment"].items()))
+    rows = [columns, *[tuple(str(result[column]) for column in columns) for result in results]]
     widths = [max(len(row[place]) for row in rows) for place in range(len(columns))]
     for row in rows:
         print("  ".join(cell.rjust(width) for cell, width in zip(row, widths, strict=True)))
-    if ratio is not None:
-        print(f"ratio numpy / index: {ratio}")
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="bench.match", description="Time the matching engine alone.")
     parser.add_argument("--workload", choices=workloads.NAMES, default="geofence")
     parser.add_argument("--subscriptions", type=int, default=10_000)
-    parser.add_argument("--publications", type=int, help="default 2000; 1000 and 200 for many subscriptions")
+    parser.add_argument(
+        "--publications", type=int, help="default 2000; 1000 and 200 for many subscriptions; 3000 with --cold"
+    )
     parser.add_argument(
         "--engine", choices=("index", "numpy", "scan", "all"), help="default: index and numpy, and their ratio"
     )
@@ -257,6 +360,7 @@ def _parser() -> argparse.ArgumentParser:
         choices=workloads.PERMISSIONS,
         help="add `district == 3` to each filter, which all or some publications match; ignored: leave filters as is",
     )
+    parser.add_argument("--cold", action="store_true", help="compare a new index with a warm one")
     parser.add_argument("--clients", type=int, default=10, help="number of clients that share the subscriptions")
     parser.add_argument("--batch", type=int, default=64, help="publications matched in one call")
     parser.add_argument("--repeats", type=int, default=5)

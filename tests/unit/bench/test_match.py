@@ -61,6 +61,16 @@ def test_one_engine_prints_the_keys(capsys: pytest.CaptureFixture[str]) -> None:
     assert "ratio numpy / index" in capsys.readouterr().out
 
 
+def test_cold_compares_each_start_with_a_warm_index(capsys: pytest.CaptureFixture[str]) -> None:
+    arguments = ["--workload", "heavy", "--subscriptions", "100", "--publications", "40", "--repeats", "1"]
+    assert match.main([*arguments, "--cold", "--json"]) == 0
+    rows = json.loads(capsys.readouterr().out)["rows"]
+    assert {(row["batch"], row["start"]) for row in rows} == {
+        (size, start) for size in (1, 64, 1000) for start in ("new", "late", "adopted")
+    }
+    assert all(row["correct"] for row in rows)
+
+
 def test_dump_writes_the_input(tmp_path: Path) -> None:
     arguments = ["--workload", "silbops", "--subscriptions", "50", "--publications", "20", "--engine", "scan"]
     assert match.main([*arguments, "--dump", str(tmp_path)]) == 0
