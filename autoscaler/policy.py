@@ -401,7 +401,7 @@ class TransitionPolicy(Settings, frozen=True):
     """How resizes are carried out.
 
     strategy: as in `kittiwake scale --strategy`. Defaults to the cluster's configuration, which also sets the wave
-    sizes (`transitions.wave_groups`, `wave_bytes`) and the warm spares (`ray.spares`).
+    size (`transitions.wave_bytes`) and the warm spares (`ray.spares`).
     """
 
     strategy: Strategy | None = None

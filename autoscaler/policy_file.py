@@ -21,10 +21,9 @@ from cluster.helpers.yaml_lines import Lines, Path
 
 ELSEWHERE = {
     "key_groups": "fixed at 4096",
-    "max_groups_per_wave": "`transitions.wave_groups` of the cluster's configuration",
+    "max_groups_per_wave": "`transitions.wave_bytes` of the cluster's configuration",
     "max_bytes_in_flight": "`transitions.wave_bytes` of the cluster's configuration",
     "prepare_timeout_s": "`transitions.prepare_timeout_ms` of the cluster's configuration",
-    "max_extra_delay_ms": "`transitions.slow_switch_ms` of the cluster's configuration",
     "warm_spares": "`ray.spares` of the cluster's configuration",
     "ap": "access_point",
     "ep": "exit_point",

@@ -21,6 +21,9 @@ REMOVED = (
     RemovedSetting("processes", "follows", "delete it; busy_cores is always compared with the load"),
     RemovedSetting("rebalancing", "follow_keys", "delete it; it had no effect"),
     RemovedSetting("forecast", "raise_only", "delete it; a forecast never lowers a size"),
+    RemovedSetting("transitions", "wave_groups", "delete it; only wave_bytes limits a wave"),
+    RemovedSetting("transitions", "wave_floor_bytes", "delete it; only wave_bytes limits a wave"),
+    RemovedSetting("transitions", "slow_switch_ms", "delete it; only wave_bytes limits a wave"),
     RemovedSetting("transitions", "strategy", "write waves or all_at_once", value="stop_swap"),
     RemovedSetting("transition", "strategy", "write waves or all_at_once", value="stop_swap"),
 )

@@ -130,18 +130,18 @@ class ScaleRequests:
         for count in counts:
             with contextlib.suppress(TargetError):  # subscribers or budgets may need more connection points
                 target, _ = self._target({name: count}, spares=True)
-                self._begin(target, self._fastest_strategy(), placement, cause, names_matchers=has_workers)
+                self._begin(target, None, placement, cause, names_matchers=has_workers)
                 return
 
     def follow_load(self, workers: int, placement: str, cause: str) -> None:
         """Start an operation that changes the number of workers on the coordinator's own initiative."""
         wanted, _ = self._target({WORKERS: workers}, spares=True)
-        self._begin(wanted, self._fastest_strategy(), placement, cause, names_matchers=True, workers_by=BY_LOAD)
+        self._begin(wanted, None, placement, cause, names_matchers=True, workers_by=BY_LOAD)
 
     def evacuate(self, peers: Collection[Peer], sizes: Mapping[str, int], cause: str | None) -> None:
         """Start an operation that removes these slices, and adds as many as the layers need to have these sizes."""
         wanted = self.plan_evacuation(peers, sizes)
-        self._begin(wanted, self._waves.relocation_strategy(), None, cause, names_matchers=True)
+        self._begin(wanted, None, None, cause, names_matchers=True)
 
     def plan_evacuation(self, peers: Collection[Peer], sizes: Mapping[str, int]) -> Target:
         """Return the target of `evacuate`, or raise TargetError if it would refuse."""
@@ -152,24 +152,19 @@ class ScaleRequests:
 
     def relocate(self, peer: Peer, cause: str) -> int:
         """Start an operation that replaces a slice to move it to another machine, and return the operation's number."""
-        arguments = {"replace": [list(peer)], "strategy": self._waves.relocation_strategy()}
-        number: int = self.scale(arguments, cause)["operation"]
+        number: int = self.scale({"replace": [list(peer)]}, cause)["operation"]
         return number
 
     def move(self, peers: Collection[Peer], sizes: Mapping[str, int], placement: str, cause: str) -> None:
-        """Start a split or a merge, which is like `evacuate` but takes as few view changes as possible."""
+        """Start a split or a merge, which replaces slices as `evacuate` does."""
         shared = self._shared
         wanted = wanted_target(without(shared.stored.target, peers), sizes, [], {*peers, *self._taken_slots()})
-        self._begin(wanted, self._fastest_strategy(), placement, cause, names_matchers=True)
-
-    def _fastest_strategy(self) -> str:
-        # A single view change with very many subscriptions would not be prepared within its time limit.
-        return "all_at_once" if self._waves.subscription_bytes() <= self._shared.settings.wave_bytes else "waves"
+        self._begin(wanted, None, placement, cause, names_matchers=True)
 
     def _begin(
         self,
         wanted: Target,
-        strategy: str,
+        strategy: str | None,  # None for the configured one
         placement: str | None = None,
         cause: str | None = None,
         *,
@@ -185,8 +180,7 @@ class ScaleRequests:
         if shared.stored.repair is not None and names_matchers:
             shared.stored.repair = wanted.shape
         shared.stored.workers_by = workers_by or shared.stored.workers_by
-        operation = self._operations.begin(wanted, strategy, minimum, placement, cause)
-        self._waves.begin()
+        operation = self._operations.begin(wanted, strategy or shared.settings.strategy, minimum, placement, cause)
         self._steps.advance()
         return {"operation": operation.number, "wanted": wanted.slots}
 
@@ -224,7 +218,7 @@ class ScaleRequests:
             "moves": dict(moves),
             "bytes_moved_about": self._waves.subscription_bytes() * moves.total() // KEY_GROUPS,
             "strategy": strategy,
-            "view_changes_about": max(-(-moved // self._waves.group_limit(strategy, owners)), 1),
+            "view_changes_about": max(-(-moved // self._waves.group_limit(strategy)), 1),
         }
 
     def abort(self) -> dict[str, Any]:

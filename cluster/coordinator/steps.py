@@ -8,6 +8,7 @@ in the view. A step is *decided* once its commit is persisted, and can then no l
 from collections.abc import Sequence
 from typing import Any
 
+from cluster.coordinator.demand import NO_IDLE, Demand
 from cluster.coordinator.leavers import Leavers
 from cluster.coordinator.newcomers import Newcomers
 from cluster.coordinator.operations import Operations
@@ -17,7 +18,7 @@ from cluster.coordinator.shared import SharedState
 from cluster.coordinator.target import next_view, target_of
 from cluster.coordinator.transition import Transition, TransitionPhase
 from cluster.coordinator.waves import Waves
-from cluster.messages import Epoch, Failed, Peer
+from cluster.messages import MATCHER, Epoch, Failed, Peer
 from cluster.view import View
 from cluster.view.assignment import arrange
 
@@ -33,6 +34,7 @@ class Steps:
         newcomers: Newcomers,
         leavers: Leavers,
         waves: Waves,
+        demand: Demand,
     ) -> None:
         self._shared = shared
         self._roster = roster
@@ -40,7 +42,7 @@ class Steps:
         self._newcomers = newcomers
         self._leavers = leavers
         self._waves = waves
-        self._is_step_deferred = False  # whether the next step was deferred to the next tick
+        self._demand = demand
 
     def advance(self) -> None:
         """Start the next step of the scaling operation, unless a step is running or a prerequisite is missing."""
@@ -86,7 +88,7 @@ class Steps:
             owners,
             [shared.records[peer].member(peer) for peer in newcomers],
             with_clients,
-            self._waves.group_limit(shared.stored.strategy, owners, is_urgent=self._operations.changes_placement),
+            self._waves.group_limit(shared.stored.strategy),
         )
         if view is not None:
             return view
@@ -114,7 +116,9 @@ class Steps:
         peers = tuple(sorted({member.peer for member in (*before.members, *view.members)}))
         self._operations.attach_transition()
         shared.transition = Transition(before, view, peers, shared.now_ms)
-        shared.out += shared.transition.start()
+        loads = self._demand.of_process
+        is_saturated = any(loads.get(member.peer, 0) >= NO_IDLE for member in before.members)
+        shared.out += shared.transition.start(is_urgent=is_saturated or self._demand.is_saturated)
 
     def resume(self, peers: tuple[Peer, ...], reason: str) -> None:
         """Finish the view change that a coordinator crash interrupted: complete it if committed, else abort it."""
@@ -185,23 +189,14 @@ class Steps:
         )
 
     def _finish_step(self, transition: Transition) -> None:
-        """Finish the cluster view change, and go on to the next scaling step.
-
-        After a slow step, the next one waits for a clock tick to let the queues drain.
-        """
+        """Finish the cluster view change, and go on to the next scaling step."""
         shared = self._shared
         shared.transition = None
         committed = transition.phase is TransitionPhase.COMMITTED
         self._record_step(transition, committed=committed)
         self._leavers.remove_stopped()
         self._leavers.stop_departed()
-        self._waves.adapt_to(transition)
-        if not committed:
-            self.advance()  # a new target may have been set in the meantime
-            return
-        self._is_step_deferred = self._waves.pause and shared.stored.strategy == "waves" and transition.groups > 0
-        if not self._is_step_deferred:
-            self.advance()
+        self.advance()  # also after an abort, because a new target may have been set in the meantime
 
     def _record_step(self, transition: Transition, *, committed: bool) -> None:
         """Record a view change in the history and metrics."""
@@ -275,14 +270,10 @@ class Steps:
                 self._start_next_phase(transition, transition.without(peer))
         elif not transition.decided:
             limit_ms = shared.settings.prepare_timeout_ms
+            matchers = [record for peer, record in shared.records.items() if peer.layer == MATCHER]
+            transition.saw_copied(sum(one.counters.get("entries_copied", 0) for one in matchers))
             if lost:
                 self.abort(f"{', '.join(map(str, lost))} lost")
-            elif transition.now_ms - transition.started_ms > limit_ms:
+            elif transition.now_ms - transition.progressed_ms > limit_ms:
                 waits = ", ".join(map(str, sorted(transition.waiting)))
                 self.abort(f"no answer within {limit_ms} ms from {waits}")
-
-    def start_deferred(self) -> None:
-        """Start the scaling step that was deferred to this clock tick, if any."""
-        if self._is_step_deferred:
-            self._is_step_deferred = False
-            self.advance()

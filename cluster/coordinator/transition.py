@@ -72,10 +72,12 @@ class Transition:
     times: PhaseTimes = field(default_factory=PhaseTimes)
     entries: int = 0  # with `bytes`, the amount of copied state that the Ready replies report
     bytes: int = 0
-    started_ms: int = field(init=False)
+    progressed_ms: int = field(init=False)
+    """When the view change began, or when the matchers last reported more copied subscriptions."""
+    _copied: int | None = None  # the latest argument of `saw_copied`
 
     def __post_init__(self) -> None:
-        self.started_ms = self.now_ms
+        self.progressed_ms = self.now_ms
 
     @property
     def epoch(self) -> int:
@@ -99,9 +101,15 @@ class Transition:
     def over(self) -> bool:
         return self.phase in (TransitionPhase.COMMITTED, TransitionPhase.ABORTED)
 
-    def start(self) -> list[Instruction]:
+    def start(self, *, is_urgent: bool = False) -> list[Instruction]:
         """Start the PREPARING phase: announce the next cluster view to all processes."""
-        return self._enter(TransitionPhase.PREPARING, self.peers, self.after.prepare())
+        return self._enter(TransitionPhase.PREPARING, self.peers, self.after.prepare(is_urgent=is_urgent))
+
+    def saw_copied(self, entries: int) -> None:
+        """Record how many subscriptions the matchers have received so far. A copy that advances does not time out."""
+        if self._copied is not None and entries > self._copied:
+            self.progressed_ms = self.now_ms
+        self._copied = entries
 
     def copy(self) -> list[Instruction]:
         """Start the COPYING phase, in which matchers and exit points transfer state to its new owners."""

@@ -93,7 +93,6 @@ class SliceWatcher:
             names = ", ".join(map(str, late))
             self._steps.abort(f"{names}: did not start within {shared.settings.start_timeout_ms} ms")
         self._leavers.disconnect_late()
-        self._steps.start_deferred()
 
     def _discount_runnable_time(self) -> None:
         """Shorten each late slice's silence by its recent use of or wait for a core. It stays late, and is measured."""

@@ -245,6 +245,11 @@ class Matcher:
         self.table.put(group, change)
         self._removed.pop(subscription, None)
 
+    def _apply_copy(self, change: SubscriptionChange, group: int) -> None:
+        self._apply(change, group)
+        self.counters["entries_copied"] += 1
+        self.counters["bytes_copied"] += change.size
+
     def _take_out(self, group: int, subscription: int) -> None:
         if self.table.remove(group, subscription):
             (self._divided if subscription in self._divided.family_of else self.index).remove(subscription)
@@ -255,7 +260,7 @@ class Matcher:
     def _prepare(self, view: View) -> None:
         assert self._view is not None, "a second view before a first"
         self._unswitched = set(self._view.access_points)
-        self._transfer = GroupTransfer(self._slot, self._view, view, self.table, self._leftovers, self._apply)
+        self._transfer = GroupTransfer(self._slot, self._view, view, self.table, self._leftovers, self._apply_copy)
         self._prioritise_leftovers()
 
     def _step(self, now_us: int) -> None:
@@ -326,9 +331,6 @@ class Matcher:
 
         `foreign` lists the key groups that other matchers own.
         """
-        assert self._transfer is not None, "no next view"
-        self.counters["entries_copied"] += self._transfer.entries
-        self.counters["bytes_copied"] += self._transfer.bytes
         self._transfer = None
         self._removed.clear()
         for group in foreign:

@@ -119,9 +119,9 @@ class View:
         """Return the message that installs this cluster view in a broker process."""
         return Install(self.epoch, list(self.members), self.owners)
 
-    def prepare(self) -> Prepare:
+    def prepare(self, *, is_urgent: bool = False) -> Prepare:
         """Return the message that proposes this cluster view to a broker process."""
-        return Prepare(self.epoch, list(self.members), zlib.compress(self.owners))
+        return Prepare(self.epoch, list(self.members), zlib.compress(self.owners), is_urgent)
 
     @cached_property
     def _by_peer(self) -> dict[Peer, Member]:

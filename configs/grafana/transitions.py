@@ -21,7 +21,7 @@ NOW = Row(
         ),
         Panel(
             "View changes in an hour",
-            "View changes by result. One `scale` makes several, as key groups move in waves.",
+            "View changes by result. One `scale` can make several.",
             (Query(grown("transitions_total", by="result", window="1h"), "{{result}}"),),
             unit="short",
             kind="number",

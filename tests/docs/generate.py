@@ -60,7 +60,7 @@ TUNING = {
     "durable": ("unsettled_ranges",),
     "timing": ("role_heartbeat_ms",),
     "transitions": (
-        *("wave_groups", "wave_bytes", "wave_floor_bytes", "slow_switch_ms"),
+        "wave_bytes",
         *("start_timeout_ms", "prepare_timeout_ms", "move_clients_ms"),
     ),
     "output": ("segment_bytes", "compact_below_bytes", "compact_to_bytes"),

@@ -21,7 +21,7 @@ from actors.launch import launch, prepare_environment
 from autoscaler.explain import text_of
 from bench.common.servers import PostgresServer, unused_port
 from cluster import KittiwakeError, connect
-from cluster.config import ClientPort, Config, Metrics, MqttSettings, RaySettings, StoreSettings, Timing, Transitions
+from cluster.config import ClientPort, Config, Metrics, MqttSettings, RaySettings, StoreSettings, Timing
 from tests.support.autoscaling import layer
 from tests.support.waiting import WAIT_LIMIT_S, deadline
 
@@ -177,7 +177,6 @@ def main(folder, version, state):
             metrics=Metrics(enabled=False),
             store=StoreSettings(url=url),
             timing=Timing(role_lost_ms=20_000, machine_lost_ms=20_000, client_ping_ms=10_000),
-            transitions=Transitions(wave_groups=1024),
             ray=RaySettings(
                 address="127.0.0.1:6379",
                 lane_host="127.0.0.1",

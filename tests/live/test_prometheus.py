@@ -18,7 +18,7 @@ from actors.launch import Broker, launch
 from actors.tools.commands.top import snapshot
 from actors.tools.commands.top_view import screen
 from bench.common.process import free_ports
-from cluster.config import ClientPort, Config, Metrics, OutputSettings, ProcessSettings, Transitions
+from cluster.config import ClientPort, Config, Metrics, OutputSettings, ProcessSettings
 from cluster.metrics.catalogue import GROUPS, OUTPUT, PIPELINE, SINKS
 from cluster.uplink.metrics import UPLINK_METRICS
 from tests.live.metrics_support import check_books, check_found_alike, scrape
@@ -133,7 +133,6 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Promethe
         data_directory=str(directory / "data"),
         client_port=ClientPort(port=0),
         metrics=Metrics(port=port),
-        transitions=Transitions(wave_groups=256),
         processes=ProcessSettings(placement="separate"),
         timing=PATIENT,
         autoscaler=policy(directory),

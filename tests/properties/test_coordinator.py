@@ -83,9 +83,7 @@ from tests.support.selection import slow
 CONFIG = Config(
     layers=Layers(connection_points=2, matchers=2),
     timing=Timing(role_lost_ms=1_500),
-    transitions=Transitions(
-        wave_groups=256, start_timeout_ms=3_000, prepare_timeout_ms=3_000, move_clients_ms=2_000, slow_switch_ms=100
-    ),
+    transitions=Transitions(wave_bytes=256, start_timeout_ms=3_000, prepare_timeout_ms=3_000, move_clients_ms=2_000),
 )
 
 
@@ -356,7 +354,7 @@ class World:
         self.late_ms = milliseconds if milliseconds > 250 else 0
         for process in list(self.processes.values()):
             if not process.cut and "join" not in process.inbox:
-                self.feed(Received(process.peer, Heartbeat({})))
+                self.feed(Received(process.peer, Heartbeat({"subscription_bytes": 1024})))
         self.feed(Tick(self.now_ms))
 
     def disturb(self) -> None:

@@ -109,8 +109,7 @@ def draw_plan(rng: random.Random) -> Plan:
         ),
         timing=Timing(client_heartbeat_ms=rng.choice((1_000, 10_000)), role_lost_ms=rng.choice((600, 1_500, 10_000))),
         transitions=Transitions(
-            wave_groups=rng.choice((500, 1_000, 4_096)),
-            slow_switch_ms=rng.choice((300, 60_000)),
+            wave_bytes=rng.choice((20, 60, 1 << 20)) * rng.choice((1, 2)),
             start_timeout_ms=rng.choice((300, 5_000)),
             prepare_timeout_ms=rng.choice((300, 3_000, 30_000)),
             move_clients_ms=rng.choice((200, 2_000)),

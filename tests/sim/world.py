@@ -124,8 +124,9 @@ class World:
             layers = msgspec.structs.replace(self.plan.config.layers, matcher_copies=self.rng.choice((1, 2, 2, 3)))
             # Events run one at a time, so each phase takes longer with up to three times as many matchers.
             former = self.plan.config.transitions
-            slower = {name: 5 * getattr(former, name) for name in ("slow_switch_ms", "prepare_timeout_ms")}
-            transitions = msgspec.structs.replace(former, wave_bytes=self.rng.choice((200, 1 << 20)), **slower)
+            transitions = msgspec.structs.replace(
+                former, wave_bytes=self.rng.choice((200, 1 << 20)), prepare_timeout_ms=5 * former.prepare_timeout_ms
+            )
             config = msgspec.structs.replace(self.plan.config, layers=layers, transitions=transitions)
             self.plan = dataclasses.replace(self.plan, config=config)
         if self.plan.output:
@@ -286,7 +287,7 @@ class World:
     def settle(self, what: str, reached: Callable[[], bool]) -> None:
         """Step until `reached()` is true and the cluster is idle. Raises Violation after too many steps."""
         rests = 0
-        # Many slices make every switch slow here, so an operation with workers can take 512 of the smallest waves.
+        # Every view change takes many steps if there are workers, because of their many slices.
         limit = HEALING_STEPS * (8 if self.plan.workers else 1)
         for step in range(limit):
             if step == SLOW_LANE_STEPS:

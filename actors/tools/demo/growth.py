@@ -58,7 +58,7 @@ class Growth:
     async def _scale(self, due: float, matchers: int) -> None:
         while self._share() < due:
             await asyncio.sleep(POLL_S)
-        operation = await self._admin.scale(matchers=matchers, strategy="all_at_once")  # there are few filters
+        operation = await self._admin.scale(matchers=matchers)
         if operation["state"] != "done":
             raise KittiwakeError(operation["reason"])
         self.matchers = matchers

@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 
 from tests.checks.previous.public import Code
-from tests.checks.previous.release import CASES, MOVED, REMOVED, TOOLS, chunk_of
+from tests.checks.previous.release import CASES, DELETED_SETTINGS, MOVED, REMOVED, TOOLS, chunk_of
 from tests.support.manual import ROOT
 from tests.support.releases import BASELINE, changelog_since_baseline, check_out
 
@@ -51,6 +51,13 @@ def follow_moves(folder: Path) -> None:
     for path in folder.glob("tests/**/*.py") if MOVED else ():
         text = path.read_text(encoding="utf-8")
         path.write_text(old_names.sub(lambda old: MOVED[old[1]], text), encoding="utf-8")
+
+
+def delete_settings(folder: Path) -> None:
+    """Delete the removed settings from the configurations that the exported tests construct."""
+    argument = re.compile(rf"\b(?:{'|'.join(DELETED_SETTINGS)})=\d+,? ?")
+    for path in folder.glob("tests/**/*.py") if DELETED_SETTINGS else ():
+        path.write_text(argument.sub("", path.read_text(encoding="utf-8")), encoding="utf-8")
 
 
 def update_helpers(folder: Path) -> None:
@@ -113,8 +120,9 @@ def main(prefix: str, options: tuple[str, ...]) -> None:
         if not tests:
             raise click.ClickException(f"{BASELINE} has no public test that begins with {prefix}")
         click.echo(f"{len(tests)} of {len(wanted)} test functions of {BASELINE} use only public interfaces.")
-        # Both come after the selection, which must depend only on the commit.
+        # These come after the selection, which must depend only on the commit.
         follow_moves(folder)
+        delete_settings(folder)
         update_helpers(folder)
         failures = {test: reason for test, reason in expected_failures().items() if is_wanted(test)}
         cases = None if set(options) - {"--collect-only"} else CASES.get(prefix)

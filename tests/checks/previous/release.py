@@ -42,6 +42,9 @@ REMOVED = (
 List one if a test module imports it for tests that are not selected. It gets a placeholder, so that the module loads.
 """
 
+DELETED_SETTINGS = ("wave_groups", "wave_floor_bytes", "slow_switch_ms")
+"""The removed settings that tests of other behaviour pass as keyword arguments. An upgrade step says to delete them."""
+
 TOOLS = ("configs/grafana/rendering",)
 """The baseline's tools that are gone, and that selected tests use as helpers. They are exported with the tests."""
 

@@ -47,6 +47,7 @@ from cluster.messages import (
     Stop,
     Tick,
 )
+from cluster.view import KEY_GROUPS
 
 START_MS = 1_000
 ENTRIES, BYTES = 3, 100
@@ -55,7 +56,7 @@ ENTRIES, BYTES = 3, 100
 
 def layers(matchers: int = 1, **others: int) -> Config:
     """Return a configuration with these layer sizes; other layers have one slice."""
-    waves = Transitions(wave_groups=1024, wave_floor_bytes=0)  # the simulated matchers are empty
+    waves = Transitions(wave_bytes=1024)  # which is 1,024 key groups: see `Control.start`
     return Config(name="test", layers=Layers(matchers=matchers, **others), transitions=waves)
 
 
@@ -88,6 +89,10 @@ class Control:
         self.start()
 
     def start(self) -> None:
+        # Unless a test reports another size, the simulated matchers hold one byte in each key group.
+        waves: Any = self.machine._steps._waves
+        reported = waves.subscription_bytes
+        waves.subscription_bytes = lambda: reported() or KEY_GROUPS
         self._sort(self.machine.start())
         self.feed(Tick(self.now_ms))
 

@@ -165,7 +165,7 @@ def test_waves_follow_one_another_at_once_and_are_as_large_as_allowed() -> None:
 
 
 def test_a_wave_is_no_more_than_its_bytes_allow() -> None:
-    config = Config(transitions=Transitions(wave_groups=4096, wave_bytes=1 << 20))
+    config = Config(transitions=Transitions(wave_bytes=1 << 20))
     control = Control(config).serve()
     # 4 MiB of filters in 4096 groups: 1 MiB is in a quarter of them.
     control.say(M0, Heartbeat({"subscription_bytes": 4 << 20}))
@@ -179,49 +179,38 @@ def test_a_wave_is_no_more_than_its_bytes_allow() -> None:
     assert transition.groups == 1024
 
 
-def test_waves_get_smaller_when_the_switch_is_slow_and_larger_again() -> None:
-    control = Control(layers()).serve()
-    control.ask("scale", matchers=3)
-    slow = True
-    for _ in range(200):
-        if control.sent(Commit) and slow:
-            control.pass_ms(150)
-            slow = False
-        if not control.answer():
-            control.pass_ms(50)
-    sizes = [step["groups"] for step in control.operation()["steps"]]
-    assert sizes[:3] == [1024, 512, 1024], "half of it after a switch of 150 ms"
-    assert sum(sizes) == 2730
-    assert control.operation()["state"] == "done"
-
-
-@pytest.mark.parametrize(("filter_bytes", "sizes"), [(2000, [64, 1984]), (8 << 20, [64, *[32] * 62])])
-def test_waves_have_a_floor_on_a_host_where_every_switch_is_slow(filter_bytes, sizes) -> None:
+@pytest.mark.parametrize("request_", [{"matchers": 3}, {"matcher_copies": 8}])
+def test_a_hundred_thousand_heavy_filters_move_in_one_view_change(request_) -> None:
     control = Control(Config()).serve()
+    control.gauges[M0] = {"subscription_bytes": 100_000 * 230}
+    control.pass_ms(50)
+    control.ask("scale", **request_)
+    control.settle()
+    assert (control.operation()["state"], len(control.operation()["steps"])) == ("done", 1)
+
+
+def test_a_copy_times_out_only_when_it_makes_no_progress() -> None:
+    control = Control(Config(transitions=Transitions(prepare_timeout_ms=1000))).serve()
     control.ask("scale", matchers=2)
-    while control.operation()["state"] == "running":
-        if control.sent(Commit) or not control.answer():
-            control.take()
-            control.pass_ms(150)
-            control.say(M0, Heartbeat({"subscription_bytes": filter_bytes}))
-    assert [step["groups"] for step in control.operation()["steps"]] == sizes
+    while not control.sent(Begin):
+        control.answer()
+    for entries in range(1, 6):
+        control.gauges[Peer(MATCHER, 1)] = {"entries_copied": entries}
+        control.pass_ms(800)
+    assert control.operation()["state"] == "running"
+    control.pass_ms(400)
+    assert control.operation()["reason"].startswith("no answer within 1000 ms")
 
 
-def test_after_a_slow_switch_there_is_time_before_the_next_wave() -> None:
+def test_a_slow_switch_neither_delays_nor_shrinks_the_next_wave() -> None:
     control = Control(layers()).serve()
     control.ask("scale", matchers=2)
     while not control.sent(Commit):
         control.answer()
-    control.pass_ms(150)
-    while not control.sent(Retire):
-        control.answer()
-    control.answer()
-    assert control.machine._shared.transition is None
-    assert control.sent(Prepare).count(AP) == 1, "the next wave comes with the next Tick"
-    control.pass_ms(50)
-    assert control.sent(Prepare).count(AP) == 2
-    control.settle()
-    assert [step["groups"] for step in control.operation()["steps"]] == [1024, 512, 512]
+    control.pass_ms(500)
+    while control.answer():
+        pass
+    assert [step["groups"] for step in control.operation()["steps"]] == [1024, 1024]
 
 
 def test_connection_points_are_left_out_when_their_clients_have_moved() -> None:
@@ -791,7 +780,7 @@ def test_a_leaver_that_does_not_come_again_is_waited_for_until_it_counts_as_lost
 
 
 def test_after_an_abort_the_groups_stay_where_they_are() -> None:
-    control = Control(Config(transitions=Transitions(wave_groups=1024))).serve()
+    control = Control(layers()).serve()
     control.ask("scale", matchers=2)
     while len(control.sent(Prepare)) < 6:
         control.answer() or control.pass_ms(50)

@@ -65,9 +65,11 @@ def test_a_copy_is_filled_in_waves_of_bytes_and_removed_in_one_step():
     plan = control.ask("plan", matcher_copies=2)
     assert plan["moves"] == {"0 -> 2": 2048, "1 -> 3": 2048}
     for peer in (M0, M1):
-        control.machine._shared.records[peer].counters = {"subscription_bytes": 16 << 20}
+        control.machine._shared.records[peer].counters = {
+            "subscription_bytes": 2 * control.config.transitions.wave_bytes
+        }
     assert control.ask("plan", matcher_copies=2)["view_changes_about"] == 4, "by wave_bytes"
-    assert control.ask("plan", matcher_copies=3)["view_changes_about"] == 8
+    assert control.ask("plan", matcher_copies=3)["view_changes_about"] == 4
     added = scaled(control, matcher_copies=2)
     assert (added["groups_moved"], len(added["steps"]), added["former_copies"], added["copies"]) == (
         KEY_GROUPS,

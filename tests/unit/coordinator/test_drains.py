@@ -23,7 +23,6 @@ from autoscaler.nodes import Demand
 from cluster.config import Config, Layers, RaySettings, StoreSettings, Transitions
 from cluster.connection_point.migration.client_moves import ClientMoves
 from cluster.coordinator.machine import Coordinator
-from cluster.coordinator.waves import Waves
 from cluster.errors import KittiwakeError
 from cluster.messages import COORDINATOR_PEER, Node, Nodes, OperatorRequest, Persist, Send, Spawn, Tick, Witnesses
 from cluster.testing import LocalCluster
@@ -37,13 +36,13 @@ from tests.support.waiting import deadline
 SIZES = {"connection_point": 3, "access_point": 2, "matcher": 4, "exit_point": 2}
 STEP_MS = 100
 DELIVER = cluster.testing.assembly.Assembly.deliver
-TWO_WAVES = Transitions(wave_groups=2048)
+DEFAULTS = Transitions()
 
 
 class Site(LocalCluster):
     """A cluster with a store on the machines a, b and c, with a simulated clock. The coordinator starts on a."""
 
-    def __init__(self, monkeypatch, names="abc", *, capacity=20, store=True, transitions=TWO_WAVES):
+    def __init__(self, monkeypatch, names="abc", *, capacity=20, store=True, transitions=DEFAULTS):
         layers = Layers(connection_points=3, access_points=2, matchers=2, matcher_copies=2, exit_points=2)
         url = "postgresql:///test" if store else None
         settings = {"store": StoreSettings(url=url), "ray": RaySettings(cpus_per_role=1)}
@@ -326,18 +325,10 @@ async def test_a_drain_does_not_wait_for_the_processes_that_ray_still_lists_on_a
         assert drains.progress("b")["state"] == "drained"
 
 
-@pytest.mark.parametrize(
-    ("configured", "subscription_bytes", "strategy"),
-    [
-        ("waves", 128 << 10, "all_at_once"),
-        ("waves", (128 << 10) + 1, "waves"),
-        ("all_at_once", 1 << 30, "all_at_once"),
-    ],
-)
+@pytest.mark.parametrize("strategy", ["waves", "all_at_once"])
 @conversation
-async def test_a_drain_moves_few_subscriptions_at_once(monkeypatch, configured, subscription_bytes, strategy):
-    monkeypatch.setattr(Waves, "subscription_bytes", lambda waves: subscription_bytes)
-    async with Site(monkeypatch, transitions=Transitions(strategy=configured)) as site:
+async def test_a_drain_has_the_configured_strategy(monkeypatch, strategy):
+    async with Site(monkeypatch, transitions=Transitions(strategy=strategy)) as site:
         await site.admin.drain("ip-b", wait=False)
         assert [one["strategy"] for one in await site.admin.transitions()] == [strategy]
 

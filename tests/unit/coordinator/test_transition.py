@@ -178,4 +178,4 @@ def test_phases_are_timed() -> None:
     machine.now_ms = 1_603
     answer(machine, PEERS, Settled(5))
     assert machine.times.spent_ms == {"prepare": 20, "copy": 480, "switch": 3, "retire": 100}
-    assert machine.started_ms == 1_000
+    assert machine.progressed_ms == 1_000

@@ -2,7 +2,6 @@
 
 from typing import Any
 
-import msgspec
 import pytest
 
 from cluster import parse
@@ -320,7 +319,7 @@ def copying(*, is_urgent: bool) -> Bench:
     """Return a source matcher that has begun to send 100 subscriptions."""
     bench = Bench()
     bench.change(*[change(number, one) for number, one in enumerate(ids(2048, 4096, 100), start=1)])
-    bench.tell(COORDINATOR_PEER, msgspec.structs.replace(TWO.prepare(), is_urgent=is_urgent))
+    bench.tell(COORDINATOR_PEER, TWO.prepare(is_urgent=is_urgent))
     bench.tell(AP4, Mark(2))
     return bench
 
@@ -354,6 +353,7 @@ def test_a_leaver_ends_its_streams_and_goes_when_all_it_sent_is_taken() -> None:
 def test_counters_report_what_was_copied() -> None:
     bench = target()
     bench.rest()
+    assert bench.machine.gauges()["entries_copied"] == len(MOVES), "the coordinator sees the progress"
     bench.switch()
     bench.tell(COORDINATOR_PEER, Retire(2))
     gauges: dict[str, Any] = bench.machine.gauges()
