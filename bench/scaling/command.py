@@ -1,6 +1,7 @@
 """Measure how publishers and subscribers are affected while a layer grows, shrinks or is replaced.
 
     uv run python -m bench.scaling --from 1-1-1 --to 1-3-1 --strategy waves --strategy all_at_once --plot a.png
+    uv run python -m bench.scaling --spares 2 --baseline ../older-checkout --rounds 3
 
 This repeats the E-SilboPS paper's experiment, with an open-loop load. A size is written as [connection points-]access
 points-matchers-exit points, and `3x2` means three matchers with two copies each. Each subscribe request of
@@ -24,9 +25,11 @@ from pathlib import Path
 from typing import Any
 
 from bench import workloads
+from bench.common.brokers import is_checkout
 from bench.common.measurements import Span, spans
 from bench.scaling import plot as scaling_plot
 from bench.scaling.report import Deliveries, all_results, deliveries, failed
+from bench.scaling.rounds import alternate, summary
 from bench.scaling.run import LAYERS, Change, Observed, Slices, drive, prepare_workload
 from bench.scaling.table import comparison
 from cluster.config import STRATEGIES
@@ -50,8 +53,17 @@ def slices_text(sizes: Slices) -> str:
     return "-".join(f"{sizes[layer]}{copies if layer == 'matchers' else ''}" for layer in LAYERS)
 
 
+def _comparison_parser() -> argparse.ArgumentParser:
+    """Return the parser of the options that are not passed on to the single runs of a comparison."""
+    parser = argparse.ArgumentParser(add_help=False)
+    parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="alternate with another checkout")
+    parser.add_argument("--rounds", type=int, default=3, help="runs of each checkout, with --baseline")
+    return parser
+
+
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="bench.scaling", description=(__doc__ or "").partition("\n")[0])
+    description = (__doc__ or "").partition("\n")[0]
+    parser = argparse.ArgumentParser(prog="bench.scaling", description=description, parents=[_comparison_parser()])
     parser.add_argument("--from", dest="start", type=slices, default="1-1-1", metavar="[CP-]AP-M-EP")
     parser.add_argument("--to", dest="goal", type=slices, default="1-3-1", metavar="[CP-]AP-M-EP")
     parser.add_argument("--replace", metavar="LAYER", help="also replace the lowest slot of this layer, e.g. matcher")
@@ -83,12 +95,28 @@ def change_of(options: argparse.Namespace) -> Change:
     return Change(name + (f" {options.replace} replaced" if options.replace else ""), target, options.replace)
 
 
+def _compare(options: argparse.Namespace, run_arguments: list[str]) -> int:
+    if not is_checkout(options.baseline) or options.rounds < 1 or options.plot is not None:
+        raise SystemExit("bench.scaling: --baseline needs a checkout of Kittiwake and a round, and excludes --plot")
+    rows = []
+    for row in alternate(options.baseline, options.rounds, run_arguments):
+        rows.append(row)
+        if options.json:
+            print(json.dumps(row), flush=True)
+        elif failed(row):
+            print(f"A run of the checkout `{row['checkout']}` has failed:\n{comparison([row])}", flush=True)
+    print(summary(rows), file=sys.stderr if options.json else sys.stdout)
+    return 1 if any(failed(row) for row in rows) else 0
+
+
 def main(arguments: list[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
     if min(options.subscriptions, options.clients, options.publishers) < 1 or options.publish_rate <= 0:
         raise SystemExit("bench.scaling: subscriptions, clients, publishers and the publish rate must be positive")
     strategies = options.strategy or ["waves"]
     change = change_of(options)
+    if options.baseline is not None:
+        return _compare(options, _comparison_parser().parse_known_args(arguments)[1])
     material = prepare_workload(options)
     rows: list[dict[str, Any]] = []
     drawn: list[tuple[str, Deliveries, Observed, list[Span]]] = []

@@ -3,6 +3,7 @@
 import argparse
 import json
 import random
+import subprocess
 from array import array
 from pathlib import Path
 from typing import Any
@@ -450,6 +451,23 @@ def test_tables_show_the_results(figures: dict[str, Any]) -> None:
     assert text.splitlines()[0].split() == ["waves", "all_at_once"]
     assert ["lost", "0", "3"] in [one.split() for one in text.splitlines()]
     assert ["phases_s", "prepare", "4", "4"] in [one.split() for one in text.splitlines()]
+
+
+def test_a_baseline_alternates_with_this_checkout(figures, monkeypatch, capsys, tmp_path) -> None:
+    (tmp_path / "actors").mkdir()
+    (tmp_path / "actors/cli.py").touch()
+    runs = []
+
+    def run(command, *, cwd, **options):
+        runs.append(cwd == tmp_path)
+        assert command[3:] == ["--replace", "matcher", "--spares", "2", "--json"]
+        row = figures | {"duration_s": (8 if cwd == tmp_path else 1) + len(runs)}
+        return subprocess.CompletedProcess(command, 0, json.dumps(row))
+
+    monkeypatch.setattr(subprocess, "run", run)
+    assert scaling.main(["--replace", "matcher", "--baseline", str(tmp_path), "--spares", "2", "--rounds=3"]) == 0
+    assert runs == [False, True, True, False, False, True]
+    assert "duration_s 5 (2 to 6) 11 (10 to 14) 0.455" in " ".join(capsys.readouterr().out.split())
 
 
 def test_slices_are_three_or_four_numbers() -> None:
