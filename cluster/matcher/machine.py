@@ -341,6 +341,7 @@ class Matcher:
         """Install the cluster view sent after a crash, keeping only the subscriptions that this matcher owns in it."""
         view = self._view = view_of(message)
         self._recovered = view.epoch
+        self._pace.is_urgent = False  # that held for an earlier view change
         self._transfer = None
         self._removed.clear()
         self._unswitched = set()

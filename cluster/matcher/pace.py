@@ -26,7 +26,7 @@ class BackgroundPace:
 
     def __init__(self) -> None:
         self.is_urgent = False
-        """Whether the cluster was saturated when the latest view change began."""
+        """Whether the cluster was saturated when the view change began that has caused the work."""
         self._paused_us = 0  # when the last step began if it has left work to do, or else 0
 
     def budget_us(self, now_us: int) -> int:

@@ -25,6 +25,7 @@ from cluster.messages import (
     Mark,
     Peer,
     Ready,
+    Recover,
     Retire,
     RoundEnded,
     Send,
@@ -330,6 +331,13 @@ def test_a_saturated_cluster_copies_in_long_steps_with_brief_pauses(monkeypatch,
     *copies, again = copying(is_urgent=is_urgent).drain()
     assert sum(len(one.message.entries()) for one in copies) == count
     assert again == Again(rest=True, is_urgent=is_urgent, receivers=(M1,))
+
+
+def test_a_recovery_ends_the_urgency(monkeypatch) -> None:
+    monkeypatch.setattr(pace, "STEP_US", 1)
+    bench = copying(is_urgent=True)
+    bench.tell(COORDINATOR_PEER, Recover(3, list(TWO.members), TWO.owners, []))
+    assert bench.drain() == [Again(rest=True)]
 
 
 def test_a_step_that_other_work_has_delayed_gains_a_share_of_the_delay(monkeypatch) -> None:
