@@ -2,7 +2,9 @@
 
 import pytest
 
+from cluster.config import Config, Flow
 from tests.sim.plan import SCENARIOS
+from tests.sim.program import Program
 from tests.sim.run import play, world_of
 
 NAMES = [name for name in SCENARIOS if name.startswith("processes")]
@@ -20,8 +22,15 @@ def test_a_slow_durable_program_loses_nothing():
 
 
 def test_arrivals_are_checked_while_an_unread_stream_overflows(monkeypatch):
-    monkeypatch.setattr("cluster.client.core.delivery.KEPT_WINDOWS", 1)  # very few seeds fill the usual buffer
-    world = world_of(984783112, "processes_durable")
+    """The programs read nothing until the healing, so the broker disconnects the one without a durable session."""
+    monkeypatch.setattr("cluster.client.core.delivery.KEPT_WINDOWS", 1)
+    config = Config(flow=Flow(queue_messages=2, stall_ms=200))
+    load = {"config": config, "trouble": 0.0, "actions": 150, "act_weight": 0.1, "clients": 1}
+    monkeypatch.setitem(SCENARIOS, "unread", SCENARIOS["processes"] | load)
+    world = world_of(4, "unread")
+    take = Program.take
+    monkeypatch.setattr(Program, "take", lambda program: take(program) if world.healing else None)
+    monkeypatch.setattr(Program, "unsubscribe", lambda program, number: None)
     world.run()
     assert any(one.protocol.delivery.dropped["unread"] for one in world.programs.all)
 
