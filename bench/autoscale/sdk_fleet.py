@@ -1,7 +1,7 @@
 """The load in which matching dominates: SDK publishers, and many filters that an index can hardly narrow down.
 
-Each filter compares every sensor of a reading with a value near the middle of its range. So half of the filters pass
-any one comparison, and few pass all. The light devices and the subscribers of the ranges stay MQTT clients.
+The filters are those of the workload `heavy` (`bench/workloads.py`). The light devices and the subscribers of the
+ranges stay MQTT clients.
 """
 
 import asyncio
@@ -15,17 +15,19 @@ from bench.autoscale.devices import SUBSCRIBERS, Source
 from bench.autoscale.fleet import Fleet
 from bench.overload.mqtt.case import DEVICE_BASE, LIGHT_DEVICES, NO2_BASE, NUMBER_BASE, no2_of
 from bench.overload.mqtt.network import Address
+from bench.workloads import HEAVY_SENSORS, HEAVY_VALUES, HeavyFilters
 from cluster import Client, connect
 from cluster.client.streams import SubscriptionGroup
 
 DEVICES_EACH = 20
 """A publisher is a gateway, with the window and the queue of this many devices."""
-CLIENT_FILTERS = 5000
-"""The filters of one subscriber, which is half of what a client may have by default."""
-SENSORS = [f"s{number}" for number in range(18)]
-SAMPLES = np.random.default_rng(1).integers(0, 1000, (1009, len(SENSORS)))
+CLIENT_FILTERS = 10_000
+"""The most that a client may have by default. Opening them causes no growth while the clients are too few to spread."""
+CALM_S = 3
+"""The pause after that, in which the worker's measured load falls again."""
+SAMPLES = np.random.default_rng(1).integers(0, HEAVY_VALUES, (1009, len(HEAVY_SENSORS)))
 """The sensors' values, through which each publisher cycles."""
-_SAMPLE_ATTRIBUTES = [dict(zip(SENSORS, row, strict=True)) for row in SAMPLES.tolist()]
+_SAMPLE_ATTRIBUTES = [dict(zip(HEAVY_SENSORS, row, strict=True)) for row in SAMPLES.tolist()]
 
 
 def sample_of(index: int, number: int) -> int:
@@ -34,15 +36,8 @@ def sample_of(index: int, number: int) -> int:
 
 def heavy_filters(count: int, seed: int) -> tuple[list[str], set[int]]:
     """Return filters, and the samples that match any of them."""
-    rng = np.random.default_rng([2, seed])
-    bounds, signs = rng.integers(400, 600, (count, len(SENSORS))), rng.choice([-1, 1], (count, len(SENSORS)))
-    texts = [
-        " and ".join(
-            f"{name} {'>' if sign > 0 else '<'} {bound}" for name, bound, sign in zip(SENSORS, *one, strict=True)
-        )
-        for one in zip(bounds.tolist(), signs.tolist(), strict=True)
-    ]
-    return texts, {at for at, sample in enumerate(SAMPLES) if ((sample - bounds) * signs > 0).all(axis=1).any()}
+    filters = HeavyFilters(count, seed)
+    return filters.texts(), {at for at, sample in enumerate(SAMPLES) if filters.any_matches(sample)}
 
 
 def _client(address: Address, name: str) -> Client:
@@ -103,11 +98,10 @@ class SdkFleet(Fleet):
         self._readers: list[asyncio.Task[None]] = []
 
     async def open(self) -> None:
-        """Subscribe with pauses, so that indexing the filters causes no growth."""
         for place, (texts, _) in enumerate(self._filters):
             client = await self._stack.enter_async_context(_client(self._sdk, f"filters-{place}"))
             self._readers.append(asyncio.create_task(self._read(place, await client.subscribe_many(texts))))
-            await asyncio.sleep(1)
+        await asyncio.sleep(CALM_S)
 
     async def _read(self, place: int, matches: SubscriptionGroup) -> None:
         async for one in matches:

@@ -66,7 +66,10 @@ class Trial:
         self._totals: dict[str, float] = {}
 
     async def log_in(self) -> None:
+        # One slow worker uses only a part of a real core, so the filters can be opened faster than in real time.
+        self._clock.set(1 / min(self._case.slowdown, 2))
         await self._fleet.open()
+        self._clock.set(FACTOR_MIN)
         deadline_s = time.monotonic() + LOGIN_S
         for _ in self._fleet.log_in():
             await self._turn()
