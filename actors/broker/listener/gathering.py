@@ -16,9 +16,12 @@ time to spare makes them shorter.
 
 In an overloaded process, a turn that served every socket could take seconds. So once a turn has enough work, the
 publications of busy clients wait in the backlog (`connection_point/endpoints/backlog.py`), and each batch takes only
-some of them. Everything else goes first: acknowledgements, pings, logins, the rest of a packet that has begun, and a
-short message of a client that has been silent. A client that was silent only because it waited for its PUBACK is busy:
-in a large fleet, that wait alone takes a second.
+some of them. They also wait while the other slices of the process are behind: with costly filters, accepting a
+publication is cheap, and an alarm would queue at the matcher behind every publisher's full window.
+
+Everything else goes first: acknowledgements, pings, logins, the rest of a packet that has begun, and a short message of
+a client that has been silent. A client that was silent only because it waited for its acknowledgement is busy: in a
+large fleet, that wait alone takes a second.
 """
 
 import asyncio
@@ -27,6 +30,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum, auto
 from itertools import accumulate, islice
 from time import monotonic_ns, perf_counter_ns, time_ns
+from typing import Protocol
 
 import msgspec
 
@@ -82,6 +86,8 @@ BACKLOG_US, BACKLOG_BYTES_MAX = 10_000, 1 << 20
 """The time in a turn after which publications go to the backlog. Cheap ones leave it in batches of up to this size."""
 BACKLOG_PAUSE_US = 60_000
 """How long the backlog waits for deliveries at most, because other processes can keep those coming."""
+BEHIND_PAUSE_US = 1_000_000
+"""The same while the other slices are behind. With costly filters, a batch takes longer than the usual pause."""
 SHARED_PERIOD_US = 2 * BACKLOG_PAUSE_US
 """The period that is divided between a subscriber that is behind and the publishers that it does not receive."""
 LIGHT_PACKETS, LIGHT_US_MAX = 4, 1_000_000
@@ -99,6 +105,16 @@ class Pace(Enum):
     SATURATED = auto()
 
 
+class Layers(Protocol):
+    """The other slices of the connection point's process."""
+
+    is_behind: bool
+
+
+class _NoLayers:
+    is_behind = False
+
+
 class Gathering:
     """Passes client reads to the state machine, immediately or in batches, preserving each client's order."""
 
@@ -107,6 +123,7 @@ class Gathering:
         self.backlog = Backlog(set_paused)
         self.awaited: Mapping[int, object] = {}
         """The connections of the subscribers whose acknowledgements the state machine waits for."""
+        self.layers: Layers = _NoLayers()
         self.has_undelivered: Callable[[], bool] = lambda: False
         """Returns whether this process is behind with what it has accepted, or is moving clients. The backlog waits."""
         self.unhindered: Callable[[Collection[int]], Collection[int]] = lambda connections: connections
@@ -159,10 +176,11 @@ class Gathering:
             return True
         if (
             self.backlog.reads
+            or self.layers.is_behind
             or len(self._waiting) > SATURATED_READS_MAX // 2
             or self._waiting_bytes > self._scale * TURN_BYTES
             or now_us - self.turn_began_us > self.backlog_us
-        ) and (is_mqtt or self.backlog.has_mqtt_contention(now_us)):
+        ) and (is_mqtt or self.layers.is_behind or self.backlog.has_contention(now_us)):
             if len(data) > SMALL_BYTES and connection not in self._waiting and (rest := self.backlog.rest_in(read)):
                 self._dispatch(ClientBytes(connection, data[:rest], now_us))
                 if rest == len(data):
@@ -205,14 +223,13 @@ class Gathering:
 
     def _is_heavy(self, read: ClientBytes, silent_us: int) -> bool:
         """Return whether an MQTT read is part of a stream of publications. It may begin in the middle of a packet."""
-        connection, data, now_us = read
+        data = read.data
         kind, first_bytes = data[0] & 0xF0, int.from_bytes(data[1:2]) + 2
         if first_bytes >= 130:  # the packet's length has a second byte
             first_bytes += 128 * (int.from_bytes(data[2:3]) - 1)
         if len(data) <= SMALL_BYTES:
-            is_eager = silent_us < self._light_us or now_us - self._written_us.get(connection, 0) < REPLY_US
-            is_more = len(data) > LIGHT_PACKETS * first_bytes or connection in self._waiting
-            return kind in (PUBLISH, PUBREL) and (is_eager or is_more)
+            is_more = len(data) > LIGHT_PACKETS * first_bytes
+            return kind in (PUBLISH, PUBREL) and (is_more or self._is_eager(read, silent_us))
         if kind == CONNECT:
             return b"MQ" not in data[:9]
         return not (kind in (PUBACK, PUBREC, PUBCOMP) and first_bytes <= 6)
@@ -221,8 +238,14 @@ class Gathering:
         """Like `_is_heavy`, for an SDK client's read."""
         tag = read.data[TAG_AT : TAG_AT + 1]
         if len(read.data) <= SMALL_BYTES:
-            return tag in PUBLISHING_TAGS and (silent_us < self._light_us or read.connection in self._waiting)
+            return tag in PUBLISHING_TAGS and self._is_eager(read, silent_us)
         return tag not in ACKNOWLEDGING_TAGS
+
+    def _is_eager(self, read: ClientBytes, silent_us: int) -> bool:
+        """Return whether a short read follows its client's previous one closely, or the reply to that."""
+        connection, _, now_us = read
+        is_after_reply = now_us - self._written_us.get(connection, 0) < REPLY_US
+        return silent_us < self._light_us or is_after_reply or connection in self._waiting
 
     @property
     def _longest_round_ms(self) -> int:
@@ -337,7 +360,7 @@ class Gathering:
         # A client that also subscribes has its acknowledgements among its publications, so it does not wait.
         awaited = backlog.reads.keys() & self.awaited.keys()
         reads = backlog.take(awaited, size // 2, now_us) if awaited else []
-        may_wait = 0 <= now_us - self._taken_us < BACKLOG_PAUSE_US
+        may_wait = 0 <= now_us - self._taken_us < (BEHIND_PAUSE_US if self.layers.is_behind else BACKLOG_PAUSE_US)
         if connections := self._next_in_backlog() if may_wait else backlog.reads:
             if len(connections) == len(backlog.reads):
                 self._taken_us, self._light_us = now_us, min(max(backlog.wait_us(now_us), SILENT_US), LIGHT_US_MAX)

@@ -20,6 +20,8 @@ RUN_NS = 10_000_000
 """How long messages are handed over in one iteration of the event loop (a turn), by all calls of `run` together."""
 UNNOTICED_NS = 1_000_000
 """Less work than this is carried over to the next turn, because learning that a turn has ended costs a callback."""
+BEHIND_NS = 50_000_000
+"""The slices are behind once messages have been left over at the end of every turn for this long."""
 
 
 class LocalLanes:
@@ -38,6 +40,9 @@ class LocalLanes:
         """Callbacks that write an exit point's buffered rows. Its deliveries must not be handed over before that."""
         self.worked_ns = 0
         """When any of the slices last finished its input or its turn, by `perf_counter_ns`."""
+        self.is_behind = False
+        """Whether the slices have more queued than a few turns can handle. Busy publishers then wait."""
+        self._left_over_ns: int | None = None  # since when `run` has always left messages over
         self._is_running = self._is_scheduled = False
         self._spent_ns = 0  # of this turn's RUN_NS
 
@@ -67,7 +72,10 @@ class LocalLanes:
                     has_time = perf_counter_ns() <= until_ns
         finally:
             self._is_running = False
-        self._spent_ns += perf_counter_ns() - began_ns
+        ended_ns = perf_counter_ns()
+        self._spent_ns += ended_ns - began_ns
+        self._left_over_ns = (self._left_over_ns or began_ns) if due else None
+        self.is_behind = self._left_over_ns is not None and ended_ns - self._left_over_ns > BEHIND_NS
         if due or urgent or self._spent_ns > min(UNNOTICED_NS, RUN_NS):
             self.run_soon()
 

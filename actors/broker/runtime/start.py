@@ -331,6 +331,7 @@ async def start_role(
             point.parts.connections.held_back = gathering.backlog.paused
             moves = point.parts.handovers  # a batch takes several turns, and brings more relief than the backlog
             gathering.has_undelivered = lambda: bool(handover and handover.due) or moves.are_advancing
+            gathering.layers = handover or gathering.layers
             point.parts.shedding.unread = gathering.backlog.reads.keys()
             shell.clients.waiting_fill = point.parts.connections.waiting_fill
             await shell.clients.configure(config.client_port, secret)

@@ -32,7 +32,7 @@ BURST_US: Final = 10_000_000
 QUIET_US: Final = 5_000_000
 """A storm, or a client's part in it, ends after this long without a turn."""
 MQTT_CONTENDS_US: Final = 1_000_000
-"""SDK clients wait only if an MQTT client has waited within this time. Among themselves, `turns.py` is enough."""
+"""SDK clients take turns for this long after an MQTT client has waited, because their frames fill a turn at once."""
 LEAST_FRACTION: Final = 0.25
 LARGE_DISCOUNT: Final = 16
 """The rest of an MQTT packet costs this many times less than its size, because most of the work is per message."""
@@ -71,9 +71,9 @@ class Backlog:
         self._storm_began_us = 0
         self._turn_us = self._mqtt_added_us = -QUIET_US  # the times of the latest turn and the latest MQTT read
 
-    def has_mqtt_contention(self, now_us: int) -> bool:
-        """Return whether MQTT clients wait, or have just waited, so that SDK publishers must take turns with them."""
-        return bool(self._mqtt.connections) or now_us - self._mqtt_added_us < MQTT_CONTENDS_US
+    def has_contention(self, now_us: int) -> bool:
+        """Return whether clients wait, or MQTT clients have just waited, so that SDK publishers must take turns."""
+        return bool(self.reads) or now_us - self._mqtt_added_us < MQTT_CONTENDS_US
 
     def add(self, read: ClientBytes, *, is_mqtt: bool) -> None:
         connection, data, now_us = read

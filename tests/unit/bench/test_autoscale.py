@@ -11,9 +11,10 @@ from bench.autoscale.case import Case
 from bench.autoscale.clock import FACTOR_MIN, next_factor
 from bench.autoscale.fleet import Fleet
 from bench.autoscale.results import Calibration, Latencies, failures, summary_of, table_of, throughput_of
-from bench.autoscale.sdk_fleet import SAMPLES, SENSORS, heavy_filters
+from bench.autoscale.sdk_fleet import SAMPLES, heavy_filters
 from bench.overload.mqtt.case import LIGHT_DEVICES
 from bench.overload.mqtt.network import Address
+from bench.workloads import HEAVY_SENSORS
 from cluster import parse
 
 
@@ -108,7 +109,7 @@ def test_the_expected_matches_are_those_of_the_filter_language():
     filters = list(map(parse, texts))
     assert matching
     for at in {*matching, *range(10)}:
-        reading = dict(zip(SENSORS, SAMPLES[at].tolist(), strict=True))
+        reading = dict(zip(HEAVY_SENSORS, SAMPLES[at].tolist(), strict=True))
         assert any(one.matches(reading) for one in filters) == (at in matching)
 
 

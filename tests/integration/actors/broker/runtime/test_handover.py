@@ -138,3 +138,18 @@ async def test_all_calls_in_one_turn_share_its_budget(monkeypatch, cost_ms, expe
         assert len(received(receiver)) == expected
         await receiver.script.until(Received(sender.peer, messages[-1]))
         assert received(receiver) == messages
+
+
+@conversation
+async def test_the_slices_are_behind_while_messages_are_left_over_turn_after_turn(monkeypatch):
+    async with actors(*PAIR, handover=(handover := LocalLanes())) as (sender, receiver):
+        await sender.connect(receiver)
+        monkeypatch.setattr(local_lanes, "perf_counter_ns", lambda: 20_000_000 * (1 + len(received(receiver))))
+        for number in range(5):
+            sender.shell.lanes.send(receiver.peer, Delivered([number]))
+        seen = []
+        for _ in range(5):
+            handover.begin_turn()
+            handover.run()
+            seen.append(handover.is_behind)
+        assert seen == [False, False, True, True, False]

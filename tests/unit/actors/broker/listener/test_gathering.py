@@ -2,12 +2,14 @@
 
 import asyncio
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 
 from actors.broker.listener.gathering import (
     BACKLOG_PAUSE_US,
     BACKLOG_US,
+    BEHIND_PAUSE_US,
     MANY_READS,
     SHARED_PERIOD_US,
     SMALL_BYTES,
@@ -355,6 +357,29 @@ async def test_sdk_publishers_do_not_wait_without_mqtt_clients():
     gathering.backlog_us = -1  # every turn is too long
     gathering.take(read := ClientBytes(1, encode_frame(publish(1, 1000)), NOW_US), is_mqtt=False)
     assert events == [read]
+
+
+@pytest.mark.parametrize(
+    ("data", "is_mqtt"), [(encode_frame(publish(1, 1000)), False), (b"\x32\x03abc" * 50, True)], ids=["SDK", "MQTT"]
+)
+@simulated
+async def test_busy_publishers_wait_while_the_matcher_is_behind_and_an_alarm_does_not(data, is_mqtt):
+    gathering = Gathering((events := []).append, lambda *_: None)
+    gathering.take(ClientBytes(2, b"login", 0))
+    gathering.layers = SimpleNamespace(is_behind=True)
+    gathering.take(ClientBytes(1, data, NOW_US), is_mqtt=is_mqtt)
+    gathering.take(alarm := ClientBytes(2, b"\x32 an alarm", NOW_US))
+    assert (events[1:], list(gathering.backlog.reads)) == ([alarm], [1])
+
+
+@simulated
+async def test_the_backlog_waits_longer_for_a_costly_batch_but_not_for_ever(monkeypatch):
+    process = Overloaded(monkeypatch)
+    process.gathering.has_undelivered, process.gathering.layers = lambda: True, SimpleNamespace(is_behind=True)
+    for elapsed_us, batches in (0, 1), (BACKLOG_PAUSE_US, 1), (BEHIND_PAUSE_US, 2):
+        later(monkeypatch, elapsed_us)
+        await asyncio.sleep(0.01)
+        assert sum(len(read.data) for read in process.reads) == batches * TURN_BYTES
 
 
 @pytest.mark.parametrize("end", [Gathering.closed, Gathering.hurry])
