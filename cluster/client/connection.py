@@ -56,7 +56,7 @@ NAMED_KEPT = 8
 AVOIDED_S = 10.0
 """How long a client with several hosts skips the one that has stopped responding."""
 FORMER_S = 60.0
-"""How long a client that is moving to another connection point waits for its old connection to drain."""
+"""How long a moving client waits for its old connection to drain, once the new one has all subscriptions."""
 CLOSE_TIMEOUT_S = 5.0
 FLUSH_TIMEOUT_S = 0.25
 """The minimum time that `close` allows for its last writes to be sent."""
@@ -505,6 +505,7 @@ class ClientConnection:
             if self._protocol.former is not None:
                 self._protocol.former.confirm()
                 self._write_former()
+                self._limit_draining()
         elif isinstance(outcome, Offer):
             outcome.notify()
         elif isinstance(outcome, Request):
@@ -555,8 +556,18 @@ class ClientConnection:
         self._channel.link = None
         link.part()
         self._write_former()
-        loop = asyncio.get_running_loop()
-        self._former_handle = loop.call_later(FORMER_S, link.end, "the old connection did not drain in time")
+
+    def _limit_draining(self) -> None:
+        """Start the old connection's deadline.
+
+        Restoring thousands of subscriptions at a busy worker can take longer than FORMER_S. Until that is done, the old
+        connection is the only one that gets every notification, so it has no deadline before.
+        """
+        if self._former_handle is not None:
+            self._former_handle.cancel()
+        if self._former is not None:
+            reason = "the old connection did not drain in time"
+            self._former_handle = asyncio.get_running_loop().call_later(FORMER_S, self._former.end, reason)
 
     def _former_received(self, link: Link, data: bytes) -> None:
         former = self._protocol.former

@@ -25,7 +25,7 @@ MOVING_AT_ONCE = 500
 WAIT_LIMIT_MS = 1000
 """A client that has not moved after this time no longer counts towards MOVING_AT_ONCE."""
 ANSWER_MS = 120_000
-"""A client that was asked to move has named its successor, or given up, within this time."""
+"""How long a client that was asked to move is expected to name its successor."""
 
 
 class ClientDeparture:

@@ -202,6 +202,25 @@ async def test_a_client_that_reaches_no_other_connection_point_moves_within_its_
             assert (await anext(subscription)).attributes == {"n": -1}
 
 
+@simulated
+async def test_the_old_connection_stays_open_however_long_the_subscriptions_take_to_restore(monkeypatch) -> None:
+    async def arrive_late(factory):
+        await asyncio.sleep(1)
+        return await cluster._resolve("in-process:0", "")(factory)
+
+    monkeypatch.setattr("cluster.client.connection.FORMER_S", 0.5)
+    async with LocalCluster(connection_points=2) as cluster, cluster.connect("p", connection_point=0) as publisher:
+        own = cluster._resolve("in-process:1", "")
+        async with Client([own], client_id="s", resolve=lambda _: arrive_late, reconnect="migrate") as client:
+            subscription = await client.subscribe("exists n")
+            await cluster.admin.scale(connection_points=1, wait=False)
+            for number in range(20):
+                await publisher.publish({"n": number})
+                assert (await anext(subscription)).attributes == {"n": number}
+                await asyncio.sleep(0.1)
+            assert client.reconnections == 1
+
+
 def test_a_client_that_does_not_reconnect_stays_until_it_is_sent_away() -> None:
     asyncio.run(sent_away())
 
