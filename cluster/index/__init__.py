@@ -19,7 +19,7 @@ docs/internals/matching-index.md explains the design with an example.
 
 from cluster.index.answers import answer
 from cluster.index.batch import DEFAULT_BATCH_LIMITS, BatchLimits, DecodedBatch
-from cluster.index.hits import Hits
+from cluster.index.hits import Hits, joined
 from cluster.index.index import Index, warm
 from cluster.index.memory import ReusableBuffer
 
@@ -31,5 +31,6 @@ __all__ = [
     "Index",
     "ReusableBuffer",
     "answer",
+    "joined",
     "warm",
 ]

@@ -5,6 +5,8 @@ acknowledged change applies to every later batch. For each batch the matcher sen
 batch's runs name, with the hits and the payloads of the matching publications. An empty result still advances the exit
 point's watermark. With `output.all`, one matcher per batch sends the payloads of all well-formed publications.
 
+A costly batch is answered in parts, with the rest put back into its lane (`wire/parts.py`).
+
 Matchers decode the attributes, so they detect malformed publications. The exit point then notifies the publisher.
 
 During a view change one index serves both epochs. A subscription applies to a batch if this matcher owns its key group
@@ -29,7 +31,8 @@ import msgspec
 
 from cluster.config import Config
 from cluster.helpers import fast_paths
-from cluster.index import BatchLimits, DecodedBatch, Index, ReusableBuffer, answer
+from cluster.helpers.part_budget import PartBudget
+from cluster.index import BatchLimits, DecodedBatch, Index, ReusableBuffer, answer, joined
 from cluster.matcher.divided import DividedSubscriptions
 from cluster.matcher.leftovers import Leftovers
 from cluster.matcher.pace import BackgroundPace
@@ -60,6 +63,7 @@ from cluster.messages import (
     Message,
     Peer,
     Prepare,
+    PutBack,
     Received,
     Recover,
     Result,
@@ -73,12 +77,15 @@ from cluster.messages import (
     SubscriptionChange,
     Switch,
     Tick,
+    Timed,
     slot_of,
 )
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.metrics.busiest import Busiest
 from cluster.view import View, key_group, view_of
 from cluster.view.routing import end_sender_of, unmatched_sender_of
+from cluster.wire.columns import u32
+from cluster.wire.parts import boundary, divide_batch
 
 if TYPE_CHECKING:
     from cluster.index import Hits
@@ -103,6 +110,7 @@ class Matcher:
         self.index = Index()
         self._divided = DividedSubscriptions(self.index)
         self._buffers = (ReusableBuffer(), ReusableBuffer(), ReusableBuffer())  # for a batch, its hits and its result
+        self._budget = PartBudget()
         self.busiest = Busiest()
         self.recent_attributes = RecentAttributes()
         self.table = SubscriptionTable()
@@ -131,6 +139,8 @@ class Matcher:
             self._received(event.peer, event.message)
         elif type(event) is Tick:
             self.recent_attributes.tick()
+        elif type(event) is Timed:
+            self._budget.timed(event.spent_ns)
         out, self._out = self._out, []
         return out
 
@@ -380,7 +390,12 @@ class Matcher:
     def _match(self, access_point: Peer, batch: Batch) -> list[Instruction]:
         batch_buffer, hits_buffer, _ = self._buffers
         publications = DecodedBatch(batch.lengths, batch.payload, self._limits, batch_buffer)
-        hits = self.index.match(publications, hits_buffer)
+        hits = self.index.match(publications, hits_buffer, self._budget.limit_ns)
+        self._budget.estimated_ns = self.index.match_ns
+        rest = None
+        if self.index.matched < publications.count:
+            batch, rest, hits = self._divide(batch, hits)
+            publications = DecodedBatch(batch.lengths, batch.payload, self._limits, batch_buffer)
         if self._divided.family_of and hits.count:
             hits = self._divided.resolve(hits, batch)
         hits = self._only_mine(batch.epoch, batch.copy, hits)
@@ -402,7 +417,22 @@ class Matcher:
                 batch.epoch, batch.expect, access_point.slot, part.sequence, part.runs, part.rejected, *columns, members
             )
             out.append(Send(Peer(EXIT_POINT, part.exit_point), result))
+        if rest is not None:
+            out.append(PutBack(access_point, batch, rest))
         return out
+
+    def _divide(self, batch: Batch, hits: Hits) -> tuple[Batch, Batch | None, Hits]:
+        """Divide a batch where the index has stopped. Return the head, the rest if any, and the head's hits."""
+        matched = self.index.matched
+        count = boundary(batch.runs, matched)
+        if count > matched:  # it has stopped within the readings of one MQTT message
+            sizes = u32(batch.lengths)
+            payload = batch.payload[sizes[:matched].sum() : sizes[:count].sum()]
+            more = self.index.match(DecodedBatch(sizes[matched:count].tobytes(), payload, self._limits))
+            more.runs[:, 0] += matched
+            hits = joined([hits, more])
+            self._budget.estimated_ns += self.index.match_ns
+        return (*divide_batch(batch, count), hits) if 4 * count < len(batch.lengths) else (batch, None, hits)
 
     def _members_among(self, hits: Hits) -> dict[int, GroupMember] | None:
         """Return the group membership of each matching shared subscription, or None if there are none."""

@@ -9,7 +9,7 @@ from cluster.connection_point.delivery import deliver_cost
 from cluster.exit_point import machine as exit_point
 from cluster.exit_point.shares import BatchShare
 from cluster.helpers.part_budget import PartBudget
-from cluster.messages import CONNECTION_POINT, EXIT_POINT, PutBack
+from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, PutBack
 from cluster.testing.assembly import Assembly
 from tests.sim import run
 from tests.sim.combined import scenario as swarm
@@ -25,7 +25,7 @@ SCENARIOS = [
     "keys_crash",
     "workers_durable",
 ]
-FEW_READERS = ("folds_crash", "workers_durable")
+FEW_READERS = ("output_all", "failover", "folds_crash", "workers_durable")
 """In these scenarios, the parts from the exit points are mostly too small to be divided again."""
 
 
@@ -57,7 +57,7 @@ def test_no_promise_is_broken(scenario):
             outcome = run.play(seed, scenario)
         assert outcome.failure is None, f"{outcome.story}\n{scenario}, seed {seed}: {outcome.failure}"
         total += divisions
-    assert total.keys() >= ({EXIT_POINT} if scenario in FEW_READERS else {EXIT_POINT, CONNECTION_POINT})
+    assert total.keys() >= {MATCHER, EXIT_POINT} | (set() if scenario in FEW_READERS else {CONNECTION_POINT})
 
 
 @pytest.mark.full
