@@ -18,8 +18,6 @@ from cluster.messages import Event, Peer
 
 RUN_NS = 10_000_000
 """How long messages are handed over in one iteration of the event loop (a turn), by all calls of `run` together."""
-UNNOTICED_NS = 1_000_000
-"""Less work than this is carried over to the next turn, because learning that a turn has ended costs a callback."""
 BEHIND_NS = 50_000_000
 """The slices are behind once messages have been left over at the end of every turn for this long."""
 
@@ -45,6 +43,7 @@ class LocalLanes:
         self._left_over_ns: int | None = None  # since when `run` has always left messages over
         self._is_running = self._is_scheduled = False
         self._spent_ns = 0  # of this turn's RUN_NS
+        self._ended_ns = 0  # up to when `_spent_ns` is counted
 
     def run(self) -> None:
         """Deliver the queued messages, and those that they cause, as far as this turn's budget allows.
@@ -52,10 +51,17 @@ class LocalLanes:
         Has no effect during a delivery.
         """
         due, urgent = self.due, self.urgent
-        if self._is_running or not (urgent or (due and self._spent_ns <= RUN_NS)):
+        if self._is_running or not (due or urgent):
+            return
+        began_ns = perf_counter_ns()
+        if not self._is_scheduled and began_ns > self._ended_ns:
+            # Learning that a turn has ended costs a callback, which a single reading must not pay for. While nothing
+            # is left over, the time between two calls restores the budget instead.
+            self._spent_ns = max(self._spent_ns - (began_ns - self._ended_ns), 0)
+        if self._spent_ns > RUN_NS and not urgent:
+            self.run_soon()
             return
         self._is_running = True
-        began_ns = perf_counter_ns()
         try:
             while self.pending_writes:  # the caller may be another slice, before the exit point has ended its turn
                 self.pending_writes.pop()()
@@ -72,11 +78,11 @@ class LocalLanes:
                     has_time = perf_counter_ns() <= until_ns
         finally:
             self._is_running = False
-        ended_ns = perf_counter_ns()
+        ended_ns = self._ended_ns = perf_counter_ns()
         self._spent_ns += ended_ns - began_ns
         self._left_over_ns = (self._left_over_ns or began_ns) if due else None
         self.is_behind = self._left_over_ns is not None and ended_ns - self._left_over_ns > BEHIND_NS
-        if due or urgent or self._spent_ns > min(UNNOTICED_NS, RUN_NS):
+        if due or urgent:
             self.run_soon()
 
     def run_soon(self) -> None:

@@ -131,6 +131,7 @@ async def test_all_calls_in_one_turn_share_its_budget(monkeypatch, cost_ms, expe
     async with actors(*PAIR, handover=(handover := LocalLanes())) as (sender, receiver):
         await sender.connect(receiver)
         monkeypatch.setattr(local_lanes, "perf_counter_ns", lambda: 1_000_000 * cost_ms * len(received(receiver)))
+        handover.begin_turn()
         messages = [Delivered([number]) for number in range(20)]
         for message in messages:
             sender.shell.lanes.send(receiver.peer, message)
