@@ -278,6 +278,8 @@ class Index:
         """Release some unused pages at the regions' ends to the operating system. Return whether any were released."""
         more = False
         for start, used in self._regions():
+            if start == layout.A_VERSION:
+                continue  # a version that began again at 0 would validate the cached results of a former attribute
             touched = self._touched.get(start, 0)
             if used > touched:
                 self._touched[start] = used

@@ -392,3 +392,16 @@ def test_a_fold_looks_at_no_more_than_it_was_allowed() -> None:
         assert turns < 200
     check_index(index)
     assert not index.fold(100)
+
+
+def test_released_memory_does_not_revive_cached_string_results() -> None:
+    index = Index()
+    batch = DecodedBatch.of([{"n9000": "abc"}])
+    for text, expected in (("x", []), ("b", [(0, 0, 9000)])):
+        for number in range(10_000):
+            index.add(number, ((Pattern(f"n{number}", "contains", text),),), 0)
+        assert hit_rows(index.match(batch)) == expected
+        for number in range(10_000):
+            index.remove(number)
+        while index.fold():
+            pass
