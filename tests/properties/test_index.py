@@ -6,10 +6,11 @@ publications. The scan uses the msgpack package's decoder and evaluates in plain
 
 import random
 
+import msgspec
 import pytest
 
 from bench.common.scan import Scan
-from cluster.index import DecodedBatch, Index
+from cluster.index import DecodedBatch, Index, selectivity
 from cluster.language.normal import AnyAtom, Interval, NormalForm, OneOf
 from tests.properties.index_support import assert_same, random_batch, random_conjunction
 from tests.support.cluster.index_check import check_index
@@ -120,3 +121,26 @@ def test_many_tiny_clusters() -> None:
         pass
     check_index(index)
     assert_same(index, scan, batch, "refiled")
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_adopted_statistics_change_no_match_and_leave_nothing_behind(seed):
+    rng = random.Random(seed)
+    source, index, scan = Index(), Index(), Scan()
+    for number in range(200):
+        source.add(number, (random_conjunction(rng),), 0)
+    source.match(random_batch(rng, 100))
+    for number in range(0, 200, 2):
+        source.remove(number)
+    for number in range(100):
+        if number == 20 * seed:
+            index.adopt_statistics(source.export_statistics())
+        form = (random_conjunction(rng),)
+        index.add(number, form, 0)
+        scan.add(number, form, 0)
+    check_index(index)
+    assert assert_same(index, scan, random_batch(rng, 40), seed) > 0
+    check_index(index)
+    for number in range(100):
+        index.remove(number)
+    assert msgspec.msgpack.decode(index.export_statistics(), type=selectivity.Statistics).attributes == []

@@ -92,8 +92,8 @@ _VISIT_NS = 40.0  # to visit a cluster
 _COMPARE_NS = 0.15  # to compare one range of one entry
 _VERIFY_NS = 40.0  # to evaluate a record
 _SIBLINGS_MIN = 24  # the siblings that justify the memory of a FULL cluster
-_SIBLINGS_MIN_UNSELECTIVE = 6  # the same, if the conjunction's best single key has a share of at least _UNSELECTIVE
-_UNSELECTIVE = 0.2
+_SIBLINGS_MIN_UNSELECTIVE = 6  # the same, for a conjunction that has many keys and no selective one
+_UNSELECTIVE_KEYS, _UNSELECTIVE_SHARE = 6, 0.2  # at least this many predicates and ranges, none with a lower share
 _MOVE_BELOW = 0.6  # a sweep moves a conjunction if the new cost is below this fraction of the old
 _PRIOR = 16.0  # weight of the initial selectivity estimates, in publications
 _COUNTERS = 1 << 18
@@ -366,9 +366,13 @@ def _has_enough_siblings(m: int, single_share: float) -> bool:
     siblings = load32(_counter(m))
     if siblings >= _SIBLINGS_MIN:
         return True
+    # With few keys, it is often chance that none is selective. The siblings would then not share the cluster's cost.
+    keys = load64(m + S_PLAN + _N_PREDICATES) + load64(m + S_PLAN + _N_RANGES)
+    if keys < _UNSELECTIVE_KEYS or single_share < _UNSELECTIVE_SHARE:
+        return False
     # Unrelated conjunctions share counters, which in a large index would pass for a few siblings.
     unrelated = 4 * load64(m + H_CONJUNCTIONS) // _COUNTERS
-    return single_share >= _UNSELECTIVE and siblings >= _SIBLINGS_MIN_UNSELECTIVE + unrelated
+    return siblings >= _SIBLINGS_MIN_UNSELECTIVE + unrelated
 
 
 @compiled

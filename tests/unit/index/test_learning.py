@@ -4,18 +4,14 @@ import functools
 import itertools
 import random
 
-import msgspec
 import pytest
 
 from bench import workloads
-from bench.common.scan import Scan
 from cluster import parse
 from cluster.index import DecodedBatch, Index, selectivity
 from cluster.language.encoding import encode_normal
-from tests.properties.index_support import assert_same, random_batch, random_conjunction
-from tests.support.cluster.index_check import check_index
 
-FILTERS = 3000
+FILTERS = 4000
 WELL_FILED = FILTERS / 50
 """The most verifications that a publication may waste. It wastes over ten times as many in a badly filed index."""
 
@@ -100,6 +96,14 @@ def test_a_sweep_that_saves_nothing_takes_little_time():
     assert max(costs[3:]) < 1.2 * min(costs)
 
 
+def test_adopted_samples_file_ranges_well_from_the_start():
+    forms, publications = heavy()
+    source = filled(Index(), [*encoded(["unrelated > 1 and other == 2"]), *forms[:100]])  # shifts the attributes' ids
+    waste(source, publications)
+    index = filled(adopting(adopting(source)), forms)
+    assert waste(index, publications[:20]) < 2 * WELL_FILED
+
+
 @pytest.mark.parametrize("test", ['site == "north"', "site == -7", "site == 0.5", 'site starts_with "no"'])
 def test_adopted_counts_avoid_a_predicate_that_is_always_true(test):
     # The sites make the first test look selective. No two filters are alike, so each is filed under one test.
@@ -128,26 +132,3 @@ def test_only_the_most_frequent_statistics_are_exported(monkeypatch):
     waste(index, [{"usual": "often"}] * 5 + [{"usual": "seldom", "rare": "x"}])
     exported = index.export_statistics()
     assert [word for word in (b"rare", b"usual", b"seldom", b"often") if word in exported] == [b"usual", b"often"]
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_adopted_statistics_change_no_match_and_leave_nothing_behind(seed):
-    rng = random.Random(seed)
-    source, index, scan = Index(), Index(), Scan()
-    for number in range(200):
-        source.add(number, (random_conjunction(rng),), 0)
-    source.match(random_batch(rng, 100))
-    for number in range(0, 200, 2):
-        source.remove(number)
-    for number in range(100):
-        if number == 20 * seed:
-            index.adopt_statistics(source.export_statistics())
-        form = (random_conjunction(rng),)
-        index.add(number, form, 0)
-        scan.add(number, form, 0)
-    check_index(index)
-    assert assert_same(index, scan, random_batch(rng, 40), seed) > 0
-    check_index(index)
-    for number in range(100):
-        index.remove(number)
-    assert msgspec.msgpack.decode(index.export_statistics(), type=selectivity.Statistics).attributes == []
