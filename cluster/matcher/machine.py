@@ -139,6 +139,7 @@ class Matcher:
             self._received(event.peer, event.message)
         elif type(event) is Tick:
             self.recent_attributes.tick()
+            self.index.fold()
         elif type(event) is Timed:
             self._budget.timed(event.spent_ns)
         out, self._out = self._out, []
@@ -172,6 +173,8 @@ class Matcher:
                     transfer.mark(peer.slot)
             case GroupCopy(epoch):
                 if transfer is not None and transfer.after.epoch == epoch:
+                    if message.statistics is not None:
+                        self.index.adopt_statistics(message.statistics)
                     transfer.arrived(peer.slot, message)
             case GroupsEnd(epoch):
                 if transfer is not None and transfer.after.epoch == epoch:
@@ -271,6 +274,8 @@ class Matcher:
         assert self._view is not None, "a second view before a first"
         self._unswitched = set(self._view.access_points)
         self._transfer = GroupTransfer(self._slot, self._view, view, self.table, self._leftovers, self._apply_copy)
+        if self._transfer.receivers:
+            self._transfer.begin_with(self.index.export_statistics())
         self._prioritise_leftovers()
 
     def _step(self, now_us: int) -> None:

@@ -70,6 +70,8 @@ class OutgoingGroups:
     groups: deque[int] = field(default_factory=deque)
     entries: deque[SubscriptionChange] = field(default_factory=deque)
     """The rest of the key group that the last chunk has begun. The targets also get every later change to these."""
+    statistics: bytes | None = None
+    """The statistics of the source's index, until they have left with the first chunk."""
 
 
 @dataclass(slots=True)
@@ -146,6 +148,11 @@ class GroupTransfer:
         """Whether `step` has subscriptions to send or to apply."""
         return bool(self._begun and self._departures) or any(one.has_work for one in self._arrivals.values())
 
+    def begin_with(self, statistics: bytes | None) -> None:
+        """Send the index's statistics with the first chunk to each target, which files the subscriptions by them."""
+        for departure in self._departures:
+            departure.statistics = statistics
+
     # Incoming messages
 
     def mark(self, access_point: int) -> None:
@@ -202,11 +209,14 @@ class GroupTransfer:
                 rows, gone = self._table.rows_of(group := groups.popleft()), self._leftovers.of(group)
                 entries.extend([row for one, row in rows.items() if one not in gone] if gone else rows.values())
         if chunk:
-            out.append(self._send(departure.targets, chunk))
+            out.append(self._send(departure.targets, chunk, departure.statistics))
+            departure.statistics = None
         return cost_us
 
-    def _send(self, targets: list[int], entries: list[SubscriptionChange]) -> Instruction:
-        message = GroupCopy.of(self.after.epoch, entries)
+    def _send(
+        self, targets: list[int], entries: list[SubscriptionChange], statistics: bytes | None = None
+    ) -> Instruction:
+        message = GroupCopy.of(self.after.epoch, entries, statistics)
         checksum = zlib.crc32(message.encoded_entries)
         for target in targets:
             self._sent[target].add(len(entries), checksum)

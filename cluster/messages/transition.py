@@ -62,10 +62,12 @@ class GroupCopy(Message, frozen=True, array_like=True, tag=44, gc=False):
     epoch: int
     encoded_entries: bytes
     """The latest change of each subscription. The receiver decodes them only when it has time to index them."""
+    statistics: bytes | None = None
+    """With the first chunk: what the sender's index has learnt about the publications (`Index.export_statistics`)."""
 
     @classmethod
-    def of(cls, epoch: int, entries: list[SubscriptionChange]) -> GroupCopy:
-        return cls(epoch, msgspec.msgpack.encode(entries))
+    def of(cls, epoch: int, entries: list[SubscriptionChange], statistics: bytes | None = None) -> GroupCopy:
+        return cls(epoch, msgspec.msgpack.encode(entries), statistics)
 
     def entries(self) -> list[SubscriptionChange]:
         """Return the decoded changes. One without a filter (`normal_form`) is a removal."""
