@@ -21,7 +21,7 @@ from tests.support.releases import BASELINE, changelog_since_baseline, check_out
 HERE = Path(__file__).parent
 CURRENT = ("actors", "autoscaler", "bench", "cluster", "configs", "pyproject.toml")
 """What is taken from this checkout. The manual is the baseline's, because the tests run its examples."""
-KINDS = ("corrected", "reworded", "upgraded")
+KINDS = ("corrected", "internal", "reworded", "upgraded")
 """The reasons for which a test of the baseline may fail."""
 
 
@@ -65,6 +65,7 @@ def update_helpers(folder: Path) -> None:
     for path in [
         ROOT / "tests/conftest.py",
         ROOT / "tests/properties/leaks.py",  # the baseline's version does not end on Python 3.14
+        ROOT / "tests/transcripts/runner.py",  # it names every message between the slices
         *ROOT.glob("tests/support/**/*.py"),
         *ROOT.glob("tests/unit/**/*support.py"),
     ]:
