@@ -378,9 +378,13 @@ class Journal:
     def has_deferred(self, one: Journalled) -> bool:
         return one in self._deferred
 
-    def tick(self) -> None:
-        """Include the deferred, non-urgent changes in the next batch of disk writes."""
-        if self._deferred and self._issued - self._issued_at_tick < FREQUENT:
+    def tick(self, *, is_busy: bool = False) -> None:
+        """Make the deferred changes due, unless another batch is likely to take them along before the next tick.
+
+        Args:
+            is_busy: Whether the process is short of time. Its batches are then few and large, so one is enough.
+        """
+        if self._deferred and self._issued - self._issued_at_tick < (1 if is_busy else FREQUENT):
             self._changed |= self._deferred
         self._issued_at_tick, self.expects_pubacks = self._issued, False
         self.is_due = bool(self._writes or self._changed or self._actions)

@@ -372,7 +372,7 @@ class DurableSessions:
         return bool(self._retrying)
 
     def tick(self) -> None:
-        self._journal.tick()
+        self._journal.tick(is_busy=self._clock.is_busy)
         for number, durable in list(self._retrying.items()):
             durable.settlement.retry_due(self._clock.now_ms)
             if not durable.progress.delayed:
