@@ -484,7 +484,9 @@ class DurableSession(SessionQueue):
             mqtt.closed = {number: text for number, text in mqtt.closed.items() if number in needed}
         # Exchanges end without a call of `save`, so a state that has any is outdated from the start.
         self._is_outdated = mqtt is not None and bool(mqtt.sent_range or mqtt.sent or mqtt.closed)
-        return SaveSession(self.number, msgspec.msgpack.encode(self.state()))
+        state = self.state()
+        state.digests = self.publishers.stored
+        return SaveSession(self.number, msgspec.msgpack.encode(state))
 
     def state(self) -> SavedState:
         """Return what a restart or a move needs, besides the subscriptions, notifications and delivery counts."""

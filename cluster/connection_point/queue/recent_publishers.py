@@ -7,6 +7,9 @@ watermarks along, and moving 5,000 devices that publish and subscribe would writ
 A durable session stores the list with its state, so it holds a three-byte *digest* of each publisher's client id. The
 session takes the watermarks of all instances with a listed digest. A collision only adds a needless watermark.
 
+While a long list grows, it is stored as unknown. A subscriber of a fleet would otherwise store the whole list again
+with each commit. After a crash in that state, a move takes all watermarks along, as it does if the list has overflowed.
+
 A publisher stays listed for at least `durable.publisher_away_s` after its last publication and after the last recovery
 or restart. `marks.py` explains why that is long enough. To that end, time is divided into periods of that length, and
 the list covers the current and the previous one. No period ends while the session is migrating.
@@ -23,6 +26,8 @@ LISTED_MAX = 1000
 """Maximum number of client ids per period. A session that has more takes all watermarks along."""
 LISTED_IN_MEMORY = 16
 """The same for a session without a disk. Those share one copy of all watermarks, so a long list would gain little."""
+ALWAYS_STORED = 32
+"""A list of up to this many client ids is stored with each change, and a longer one when its expiry is checked."""
 DIGEST_BYTES, DIGEST_BITS, START_BIT = 3, 0x7F7F7F, 0x800000
 
 
@@ -39,7 +44,7 @@ def _split(digests: bytes) -> list[bytes]:
 class RecentPublishers:
     """The publishers of the current and the previous period."""
 
-    __slots__ = ("current", "digests", "since_ms")
+    __slots__ = ("_is_growing", "current", "digests", "since_ms")
 
     def __init__(self) -> None:
         self.digests: bytes | None = b""
@@ -47,12 +52,18 @@ class RecentPublishers:
         self.current: bytes | None = b""  # the same for the current period alone
         self.since_ms: int | None = None
         """When the current period started; None until the next tick."""
+        self._is_growing = False  # whether the list is long, and has changed since the last tick
+
+    @property
+    def stored(self) -> bytes | None:
+        """The value of `digests` for the disk."""
+        return None if self._is_growing else self.digests
 
     def add(self, client_ids: Iterable[str], limit: int) -> bool:
         """Record the publishers of new notifications, and return whether the session must be saved again."""
         if self.current is None:
             return False
-        before = self.digests
+        before, stored_before = self.digests, self.stored
         for digest in map(digest_of, client_ids):
             if digest in self.current:
                 continue
@@ -62,7 +73,9 @@ class RecentPublishers:
             self.current += digest
             if self.digests is not None and digest not in self.digests:
                 self.digests += digest
-        return self.digests is not before
+        if self.digests is not before:
+            self._is_growing = len(self.digests or b"") > DIGEST_BYTES * ALWAYS_STORED
+        return self.stored is not stored_before
 
     def inherit(self, digests: bytes | None) -> None:
         """Add the publishers that were saved before a restart or migration, and restart the expiry timer."""
@@ -73,8 +86,8 @@ class RecentPublishers:
         self.since_ms = None
 
     def tick(self, now_ms: int, period_ms: int) -> bool:
-        """Expire the oldest publishers after `period_ms`. Return whether an overflowed or unknown list has expired."""
-        was_unknown = self.digests is None
+        """Expire the oldest publishers after `period_ms`. Return whether a list that is stored as unknown is known."""
+        was_unknown, self._is_growing = self.stored is None, False
         if self.since_ms is None:
             self.since_ms = now_ms
         elif now_ms - self.since_ms > period_ms:

@@ -27,7 +27,7 @@ from cluster.users.document import encode, users_from
 from cluster.wire.codec import encode_message
 
 WORKERS, ROUND, ROUNDS = 4, 64, 6
-LIMITS = {"lane messages": 0.105, "commits": 0.017, "journal writes": 0.32, "rows": 0.017, "calls": 52}
+LIMITS = {"lane messages": 0.105, "commits": 0.017, "journal writes": 0.23, "rows": 0.017, "calls": 49}
 
 
 class Workers:

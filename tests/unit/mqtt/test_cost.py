@@ -2,7 +2,8 @@
 
 import pytest
 
-from cluster.messages import ClientConnected
+from cluster.connection_point.journal import Discard, SaveSession
+from cluster.messages import ClientConnected, Tick
 from cluster.mqtt.packets import PubackPacket, SubscribePacket, TopicRequest, UnsubscribePacket
 from cluster.wire.codec import encode_frame
 from tests.support.cluster import connection_point as sdk
@@ -73,6 +74,32 @@ def test_a_message_to_a_persistent_session_costs_one_disk_sync_and_a_tick_saves_
     assert (len(stores), len(disk.read().sessions[0].segments)) == (10, 1)
     fleet.wait(200)
     assert (len(stores), len(disk.read().sessions[0].segments)) == (11, 0)
+
+
+def test_a_busy_process_saves_acknowledgements_with_the_next_readings_or_within_two_ticks():
+    fleet, stores = with_persistent_subscriber(1)
+
+    def tick():
+        fleet.now_ms += 50
+        fleet.assembly.feed(fleet.peer, Tick(fleet.now_ms, is_busy=True))
+        fleet.settle()
+
+    for _ in range(5):
+        publish(fleet, [1], 1)
+        assert acknowledge(fleet) == 1
+        tick()
+    assert len(stores) == 5
+    tick()
+    assert [type(write) for write in stores[5].writes].count(Discard) == 1
+
+
+def test_the_state_of_a_subscriber_is_not_saved_again_for_each_new_publisher_of_a_fleet():
+    fleet, stores = with_persistent_subscriber(100)
+    for first in range(1, 101, 10):
+        publish(fleet, range(first, first + 10), 1)
+        assert acknowledge(fleet) == 10
+    saves = [any(type(write) is SaveSession for write in store.writes) for store in stores]
+    assert saves == 4 * [True] + 6 * [False]
 
 
 def test_devices_that_only_publish_are_not_summed_every_second_and_a_new_subscription_is_still_counted():

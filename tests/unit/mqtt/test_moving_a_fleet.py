@@ -93,6 +93,20 @@ def test_a_session_with_too_many_publishers_takes_all_watermarks(monkeypatch):
     assert move_all(site) == {"backend": {"a", "b", "c"}}
 
 
+@pytest.mark.parametrize(("wait_s", "expected"), [(0, {"a", "b", "c", "d"}), (11, {"a", "b", "c"})])
+def test_a_crash_leaves_a_long_list_unknown_only_while_it_grows(wait_s, expected, monkeypatch):
+    monkeypatch.setattr(recent_publishers, "ALWAYS_STORED", 1)
+    site = Site()
+    site.device("backend", "air/#", slot=1, **PERSISTENT)
+    site.device("other", "other", slot=1, **PERSISTENT)
+    for name, topic in (("d", "other"), ("a", "air/a"), ("b", "air/b"), ("c", "air/c")):
+        site.device(name).say(PublishPacket(topic, b"1", 1, packet_id=1))
+    site.wait(wait_s)
+    site.crash(site.assembly.connection_points()[1])
+    site.wait(3)
+    assert move_all(site) == {"backend": expected, "other": {"d"}}
+
+
 def test_the_publishers_that_an_earlier_release_saved_by_name_are_kept():
     fields = "device", 1, 60, 0, 1, 0, [], 0, {}
     assert SavedState(*fields, publishers=[("a", 7)]).recent_digests == recent_publishers.digest_of("a")
