@@ -15,7 +15,6 @@ row, so the records take at most twice the size of the state.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 import msgspec
 
@@ -44,8 +43,7 @@ _decode_steps = msgspec.msgpack.Decoder(list[RowStep]).decode
 _decode_waiting = msgspec.msgpack.Decoder(tuple[int, RuleInput]).decode
 
 
-@dataclass(slots=True)
-class _RowLog:
+class _RowLog(msgspec.Struct, gc=False):
     """The space left in the log that follows a large row's snapshot, and the number of the log's last record."""
 
     bytes_left: int

@@ -103,8 +103,10 @@ class PublishingBudget:
 
     def is_unused(self, now_ms: int) -> bool:
         """Return whether this budget can be dropped, because it has no clients and its buckets are full."""
+        if self.clients:
+            return False
         self.available(now_ms)  # refills the buckets
-        return not self.clients and self._publications.is_full and (self._bytes is None or self._bytes.is_full)
+        return self._publications.is_full and (self._bytes is None or self._bytes.is_full)
 
 
 class FailedLogins:
