@@ -19,9 +19,9 @@ These writes reach the tables at once:
     a batch as large as a whole log        it empties the log in the same transaction, which keeps the log bounded
 """
 
-import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from compression import zstd
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -94,14 +94,16 @@ Fewer would hardly free a page, but each commit would rewrite several pages whil
 """
 SEGMENT_BYTES = 64
 """What a segment takes in its table and index, besides its content."""
-COMPRESSED_WRITES, COMPRESSED_WRITE_BYTES = 16, 256
-"""A record is compressed if it has this many writes, and they are no larger than this on average.
+COMPRESSED_BYTES = 4096
+"""A record of this size, one page of SQLite, is compressed.
 
-Such writes are the states and segments of a fleet, which are nearly equal. Each byte of a record reaches the disk four
-times in SQLite: it is written and later erased, both through the write-ahead log. Payloads would cost too much time.
+The readings, states and segments of a fleet are nearly equal, and each byte of a record reaches the disk four times in
+SQLite: it is written and later erased, both through the write-ahead log.
 """
+COMPRESSION_LEVEL = -1
+"""Zstandard's negative levels omit the entropy coding, which would take more time than it saves."""
 
-_ZLIB_START: Final = b"\x78"  # a plain record starts with 0x92
+_ZSTD_START: Final = b"\x28"  # a plain record starts with 0x92
 _QUEUE_KINDS: Final = frozenset({Append, Discard, DiscardAside, EndSession})
 _encode = msgspec.msgpack.Encoder().encode
 _decode_record = msgspec.msgpack.Decoder(tuple[bytes, list[msgspec.Raw]]).decode
@@ -142,9 +144,8 @@ def encode_record(writes: Sequence[Write]) -> bytes:
     return _encode((bytes(map(TAGS.__getitem__, map(type, writes))), writes))
 
 
-def _stored_form(record: bytes, writes: int) -> bytes:
-    is_repetitive = writes >= COMPRESSED_WRITES and len(record) <= writes * COMPRESSED_WRITE_BYTES
-    return zlib.compress(record, level=1) if is_repetitive else record
+def _stored_form(record: bytes) -> bytes:
+    return zstd.compress(record, COMPRESSION_LEVEL) if len(record) >= COMPRESSED_BYTES else record
 
 
 def replay(records: Iterable[bytes]) -> Commit:
@@ -152,9 +153,9 @@ def replay(records: Iterable[bytes]) -> Commit:
     effect = NetEffect()
     for record in records:
         try:
-            tags, writes = _decode_record(zlib.decompress(record) if record.startswith(_ZLIB_START) else record)
+            tags, writes = _decode_record(zstd.decompress(record) if record.startswith(_ZSTD_START) else record)
             effect.add([_DECODERS[tag](write) for tag, write in zip(tags, writes, strict=True)])
-        except (msgspec.DecodeError, zlib.error, KeyError, TypeError) as error:
+        except (msgspec.DecodeError, zstd.ZstdError, KeyError, TypeError) as error:
             raise ValueError(f"a record of the log cannot be decoded: {error!r}") from error
     return Commit([write for write, _, _ in effect.writes()], ends_log=True)
 
@@ -206,7 +207,7 @@ class SessionLog:
         if size >= LOG_BYTES_MIN:
             self._empty_with(writes, commit)
             return
-        row = self._number + 1, _stored_form(record, len(logged))
+        row = self._number + 1, _stored_form(record)
         self._commit(Commit([*self._slice.writes, *direct], row, self._slice.obsolete), commit)
         self._number += 1
         self._effect.add(logged)

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import os
+import random
 import sqlite3
 from contextlib import closing
 from types import SimpleNamespace
@@ -35,7 +36,8 @@ from tests.support.conversation import conversation
 from tests.support.storage import HOME, opened, shown
 from tests.support.waiting import until
 
-LARGE = "x" * 8000
+noise = random.Random(0).randbytes  # the log compresses its records
+LARGE = noise(12_000).hex()
 
 
 @pytest.fixture(autouse=True)
@@ -157,7 +159,7 @@ async def test_a_request_is_answered_only_when_it_is_on_disk(tmp_path, monkeypat
 def test_dead_letters_are_whole_and_not_repeated_by_retries(tmp_path, monkeypatch):
     store, path = opened(tmp_path), dead_letters_path(tmp_path, 3)
     store.write([DeadLetter(b"first")])
-    writes = [DeadLetter(b"second"), SaveSession(1, bytes(100_000))]
+    writes = [DeadLetter(b"second"), SaveSession(1, noise(100_000))]
     write = os.write
     with monkeypatch.context() as patch:
         patch.setattr(os, "write", lambda file, data: write(file, data[:3]) and no_space())
@@ -177,29 +179,29 @@ def test_dead_letters_are_whole_and_not_repeated_by_retries(tmp_path, monkeypatc
 
 def test_a_backlog_that_is_delivered_frees_space_for_the_log(tmp_path):
     with closing(opened(tmp_path)) as store:
-        store.write([SaveSession(1, b""), *(Append(1, n, n, bytes(20_000)) for n in range(10))])
+        store.write([SaveSession(1, b""), *(Append(1, n, n, noise(20_000)) for n in range(10))])
     with closing(opened(tmp_path)) as store:
         [(free_pages,)] = store._database.execute("PRAGMA freelist_count")
         store.write([SaveRetained("p", 1, 1, 0, None, True, bytes(4096 * free_pages))])
         fill(store)
         with pytest.raises(StoreError, match="full"):
-            store.write([Append(1, 10, 10, bytes(20_000))])
+            store.write([Append(1, 10, 10, noise(20_000))])
         for n in range(50):
-            store.write([Discard(1, n + 9), Append(1, n + 10, n + 10, bytes(2000))])
+            store.write([Discard(1, n + 9), Append(1, n + 10, n + 10, noise(2000))])
         assert len(store.read().sessions[0].segments) == 1
 
 
 @pytest.mark.parametrize("change", [RemoveBlock(1), SaveBlock(1, b"others")], ids=["own block", "mixed block"])
 def test_deleting_a_session_frees_the_space_of_its_messages(tmp_path, change):
     with closing(opened(tmp_path)) as store:
-        store.write([SaveSession(1, b""), Append(1, 1, 1, b"reference"), SaveBlock(1, bytes(60_000))])
+        store.write([SaveSession(1, b""), Append(1, 1, 1, b"reference"), SaveBlock(1, noise(60_000))])
     with closing(opened(tmp_path)) as store:
         store.write([SaveSession(2, b"")])
         [(free_pages,)] = store._database.execute("PRAGMA freelist_count")
         store.write([SaveRetained("p", 1, 1, 0, None, True, bytes(4096 * free_pages))])
         fill(store)
         with pytest.raises(StoreError, match="full"):
-            store.write([later := SaveBlock(9, bytes(40_000))])
+            store.write([later := SaveBlock(9, noise(40_000))])
         for write in (EndSession(1), change, later):
             store.write([write])
         assert store.read().blocks[-1] == later

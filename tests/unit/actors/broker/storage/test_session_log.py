@@ -215,13 +215,15 @@ def test_a_record_keeps_its_encoding():
         replay([bytes.fromhex("92 c40163 91 9207c40173")])
 
 
-def test_a_record_of_a_fleet_is_compressed_and_one_of_payloads_is_not():
+def test_the_records_of_a_fleet_and_of_its_readings_are_compressed():
     fleet = [SaveSession(n, b"device-%04d" % n + bytes(100)) for n in range(1000)]
-    payloads = [SaveBlock(n, b"payload" * 1000) for n in range(20)]
+    readings = b"".join(b'{"id": %d, "no2": %d, "temperature": 21.5}' % (n, n % 41) for n in range(300))
+    payloads = [SaveBlock(1, readings)]
     log, store = SessionLog(), PlainStore()
     for writes in (fleet, payloads):
         log.write(writes, store.commit)
-    assert (len(store.records[1]) < 12 * len(fleet), store.records[2].count(b"payload")) == (True, 20_000)
+    assert len(store.records[1]) < 16 * len(fleet)
+    assert len(store.records[2]) < len(readings) // 3
     assert replay(store.records.values()).writes == fleet + payloads
     with pytest.raises(ValueError, match="cannot be decoded"):
         replay([store.records[1][:-5]])
