@@ -47,10 +47,12 @@ def cross_section(candidates: list[Candidate], wanted: float) -> list[Candidate]
     For example, an eighth of the load of 16 subscribers and 96 publishers is 2 subscribers and 12 publishers.
     """
     chosen: list[Candidate] = []
-    missing, available, fraction = wanted, load_of(candidates), 0.0
+    missing, available = wanted, (total := load_of(candidates))
     for kind in _kinds(candidates):
-        if abs(fraction * available - missing) > SLACK * wanted:  # at the start, and after a coarse rounding
-            fraction = min(max(missing / available, 0), 1)
+        fraction = wanted / total
+        # Sessions that were silent during the measurement could make up for little, and may be as busy as the others.
+        if abs(fraction * available - missing) > SLACK * wanted and available > SLACK * total:
+            fraction = max(missing / available, 0)
         taken = _least_disrupted(kind, round(fraction * len(kind)))
         chosen += taken
         missing -= load_of(taken)

@@ -41,6 +41,8 @@ BATCH_SUBSCRIPTIONS = 1000
 
 A session with more is a reserve: every matcher would have to index its filters again, and hold them twice meanwhile.
 """
+LARGE_SHARE_US = 10_000
+"""A smaller share, below 1 % of a core, is not worth the move of a session with more than BATCH_SUBSCRIPTIONS."""
 LONG_QUEUE = 10_000
 """A session with more queued notifications is a reserve, because its queue has to be copied."""
 QUIET = 0.1
@@ -149,7 +151,8 @@ class Shedding:
         for count, (key, load) in enumerate(loads.items(), 1):
             if load <= max(share.load, share.single) and (disruption := self._disruption(key, share.taker)) is not None:
                 session = self._sessions[key & SESSION_MASK]
-                if with_rules or not session.rule_subscriptions:
+                is_worthwhile = share.load >= LARGE_SHARE_US or not _has_many_subscriptions(session)
+                if is_worthwhile and (with_rules or not session.rule_subscriptions):
                     role = Role(_has_received(session), session.publications.is_mqtt, session.is_condition)
                     candidate = Candidate(key, load, role, disruption)
                     (reserves if self._is_reserve(session, candidate) else usual).append(candidate)
@@ -158,7 +161,7 @@ class Shedding:
         return usual, reserves
 
     def _is_reserve(self, session: Session, candidate: Candidate) -> bool:
-        if session.queue.queued > LONG_QUEUE or len(session.subscriptions.held) > BATCH_SUBSCRIPTIONS:
+        if session.queue.queued > LONG_QUEUE or _has_many_subscriptions(session):
             return True
         is_subscriber = candidate.role.is_subscriber
         is_idle = bool(self._backlogged) and not is_subscriber and session.connection not in self._backlogged
@@ -245,6 +248,10 @@ def _has_received(session: Session) -> bool:
     return session.traffic.durable_sent + session.outbox.flight.sent > 0
 
 
+def _has_many_subscriptions(session: Session) -> bool:
+    return len(session.subscriptions.held) > BATCH_SUBSCRIPTIONS
+
+
 def _is_part(session: Session) -> bool:
     return any(rule.is_part for rule in session.rule_subscriptions.values())
 
@@ -264,7 +271,11 @@ def _sample(session: Session, now_ms: int) -> tuple[float, float]:
     traffic.load_sample = now_ms, messages, traffic.rule_inputs
     seconds = (now_ms - then_ms or 1) / 1000
     per_s = (messages - messages_then) / seconds
-    unbatched_per_s = per_s if per_s < UNBATCHED_PER_S or session.publications.is_mqtt else UNBATCHED_PER_S
+    unbatched_per_s = per_s
+    if not session.publications.is_mqtt:
+        # A client with many subscriptions stays, and must not displace publishers for a few notifications. Their
+        # messages are matched against all those filters, and so cost much more than this estimate.
+        unbatched_per_s = 0 if _has_many_subscriptions(session) else min(per_s, UNBATCHED_PER_S)
     rule_load = READING_US * (traffic.rule_inputs - inputs_then) / seconds
     load = MESSAGE_US * unbatched_per_s + BATCHED_US * (per_s - unbatched_per_s) + rule_load
     # For Poisson arrivals, the variance of a count equals the count. Each message adds MESSAGE_US / seconds of load.

@@ -609,10 +609,10 @@ def test_each_of_eight_workers_gets_its_part_of_each_kind(count, disruption, is_
     model, rng = Model(1), random.Random(1)
     publishers = model.add(count, 7000 / count, disruption=disruption, is_mqtt=is_mqtt)
     subscribers = model.add_subscribers(16, 7000 / 16, disruption=RESUMES)
-    staying = {*model.add(20, 0.1, disruption=RESUMES), *add_filter_clients(model, 20)}
+    staying = {*model.add(20, 0.1, disruption=RESUMES), *add_filter_clients(model, 400)}
     model.rates = [rate * rng.uniform(0.9, 1.1) for rate in model.rates]
     model.command("scale", connection_points=8)
-    model.run(8)
+    model.run(18)
     assert model.counts_of(subscribers) == 8 * [2]
     assert fewest <= min(model.counts_of(publishers)) <= max(model.counts_of(publishers)) <= most
     assert staying.isdisjoint(model.moved)
@@ -635,11 +635,22 @@ def test_publishers_make_up_for_subscribers_that_cannot_be_divided_evenly():
     assert sorted(zip(model.counts_of(subscribers), model.counts_of(publishers), strict=True)) == [(1, 20), (2, 10)]
 
 
-def test_clients_with_very_many_subscriptions_move_if_nothing_else_evens_out_the_load():
+@pytest.mark.parametrize(("rate", "moved"), [(0, 0), (20_000, 2)])
+def test_clients_with_very_many_subscriptions_move_only_for_a_load_that_nothing_else_evens_out(rate, moved):
     model = Model()
-    keys = add_filter_clients(model, 1000)
-    model.rebalance()
-    assert model.counts_of(keys) == [2, 2]
+    add_filter_clients(model, rate)
+    assert model.rebalance()["moved"] == moved
+
+
+@pytest.mark.usefixtures("_watched")
+def test_gateways_that_had_no_turn_during_the_measurement_spread_too():
+    model = Model(1)
+    subscribers = model.add_subscribers(16, 50, disruption=RESUMES)
+    gateways = {*model.add(20, 40, is_mqtt=False), *model.add(80, is_mqtt=False)}
+    model.command("scale", connection_points=8)
+    model.run(4)
+    assert model.counts_of(subscribers) == 8 * [2]
+    assert set(model.counts_of(gateways)) == {12, 13}
 
 
 def test_a_client_that_is_moving_counts_only_at_its_donor():
