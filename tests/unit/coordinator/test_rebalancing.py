@@ -601,15 +601,15 @@ def add_filter_clients(model, rate):
 
 @pytest.mark.usefixtures("_watched")
 @pytest.mark.parametrize(
-    ("count", "disruption", "is_mqtt", "fewest", "most"),
-    [(100, UNNOTICED, False, 12, 13), (2000, RESUMES, True, 247, 253)],
+    ("count", "per_s", "disruption", "is_mqtt", "fewest", "most"),
+    [(100, 2000, UNNOTICED, False, 12, 13), (2000, 7000, RESUMES, True, 247, 253)],
     ids=["gateways", "devices"],
 )
-def test_each_of_eight_workers_gets_its_part_of_each_kind(count, disruption, is_mqtt, fewest, most):
+def test_each_of_eight_workers_gets_its_part_of_each_kind(count, per_s, disruption, is_mqtt, fewest, most):
     model, rng = Model(1), random.Random(1)
-    publishers = model.add(count, 7000 / count, disruption=disruption, is_mqtt=is_mqtt)
-    subscribers = model.add_subscribers(16, 7000 / 16, disruption=RESUMES)
-    staying = {*model.add(20, 0.1, disruption=RESUMES), *add_filter_clients(model, 400)}
+    publishers = model.add(count, per_s / count, disruption=disruption, is_mqtt=is_mqtt)
+    subscribers = model.add_subscribers(16, per_s / 16, disruption=RESUMES)
+    staying = {*model.add(20, 0.1, disruption=RESUMES), *add_filter_clients(model, per_s / 16)}
     model.rates = [rate * rng.uniform(0.9, 1.1) for rate in model.rates]
     model.command("scale", connection_points=8)
     model.run(18)
