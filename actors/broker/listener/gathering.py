@@ -333,6 +333,7 @@ class Gathering:
             count = bisect_right(list(sizes), scale * TURN_BYTES)
         reads = list(map(self._waiting.pop, list(islice(self._waiting, count))))
         self._waiting_bytes = 0
+        taken_bytes = self.backlog.taken_bytes
         if self.backlog.reads:
             reads += self._take_backlog(max(turn_reads - count, turn_reads // 4))
         self.reads += (count := len(reads))
@@ -342,7 +343,9 @@ class Gathering:
             self._dispatch(ClientReads(reads))
             if self.backlog.reads and (rests := self.backlog.take_rests(time_ns() // 1000)):
                 self._dispatch(ClientReads(rests))
-            self._fit_turn(count, (perf_counter_ns() - began_ns) // 1000)
+            # A few large frames fill a batch too. Counted as a few reads, they would keep it at its smallest for ever.
+            filled = TURN_READS * (self.backlog.taken_bytes - taken_bytes) // self._backlog_bytes
+            self._fit_turn(max(count, filled), (perf_counter_ns() - began_ns) // 1000)
         self._is_behind = bool(self._waiting) and self._turn_reads < TURN_READS
         if self._waiting or (reads and self.backlog.reads and self._next_in_backlog()):
             self._dispatch_soon()

@@ -15,6 +15,7 @@ from actors.broker.listener.gathering import (
     SMALL_BYTES,
     TURN_BYTES,
     TURN_READS,
+    TURN_READS_MIN,
     TURN_US,
     Gathering,
     Pace,
@@ -388,3 +389,12 @@ async def test_the_backlog_of_a_client_that_leaves_or_is_taken_over_comes_at_onc
     process = Overloaded(monkeypatch)
     end(process.gathering, 99)
     assert (process.bytes_of(99), 99 in process.paused) == (process.sent[99], False)
+
+
+@simulated
+async def test_a_batch_of_large_frames_grows_again_after_a_slow_turn(monkeypatch):
+    process = Overloaded(monkeypatch, size=20 * CLIENT_BYTES)
+    process.gathering.backlog.missing_bytes = lambda _: 3 * CLIENT_BYTES
+    process.gathering.turn_us, process.gathering._turn_reads = 1 << 62, TURN_READS_MIN
+    await asyncio.sleep(0.001)
+    assert process.gathering._turn_reads == TURN_READS
