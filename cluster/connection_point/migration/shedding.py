@@ -46,9 +46,10 @@ LARGE_SHARE_US = 10_000
 LONG_QUEUE = 10_000
 """A session with more queued notifications is a reserve, because its queue has to be copied."""
 QUIET = 0.1
-"""A client below this fraction of the median publisher's or subscriber's load is a reserve if it has to reconnect.
+"""A session below this fraction of the median publisher's or subscriber's load is quiet.
 
-A reconnect would delay its alarms for little gain.
+A quiet session is a reserve if a move would delay its alarms: because it has to reconnect, or because it is a
+subscriber or a condition, whose deliveries pause during any move.
 """
 WAIT_LIMIT_MS = 1000
 """How long a batch waits for the SDK clients that move by themselves."""
@@ -165,7 +166,8 @@ class Shedding:
             return True
         is_subscriber = candidate.role.is_subscriber
         is_idle = bool(self._backlogged) and not is_subscriber and session.connection not in self._backlogged
-        return candidate.disruption != UNNOTICED and (is_idle or candidate.load < self._quiet_loads[is_subscriber])
+        is_delayed = is_subscriber or candidate.disruption != UNNOTICED
+        return is_delayed and (is_idle or candidate.load < self._quiet_loads[is_subscriber])
 
     def _queue(self, chosen: list[Candidate], taker: int) -> int:
         """Queue the sessions for a taker in the order in which they leave. Return how many will have to reconnect."""

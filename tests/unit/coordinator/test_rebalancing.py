@@ -619,6 +619,17 @@ def test_each_of_eight_workers_gets_its_part_of_each_kind(count, per_s, disrupti
 
 
 @pytest.mark.usefixtures("_watched")
+def test_the_quiet_subscribers_of_alarms_stay_although_they_need_not_reconnect():
+    model = Model(1)
+    model.add(100, 50)
+    busy, quiet = model.add_subscribers(16, 300), model.add_subscribers(4, 5)
+    model.command("scale", connection_points=8)
+    model.run(18)
+    assert model.counts_of(busy) == 8 * [2]
+    assert set(quiet).isdisjoint(model.moved)
+
+
+@pytest.mark.usefixtures("_watched")
 @pytest.mark.parametrize("count", [9, 12, 19, 20])
 def test_the_donor_is_not_left_with_the_rounding_of_all_shares(count):
     model = Model(1)
