@@ -31,11 +31,11 @@ class Backpressure:
 
     def last_blocking(self, positions: range, envelopes: list[Envelope]) -> int:
         """Return the last of these new positions for which a publisher may have to wait, or 0 if there is none."""
-        settlement, flow = self._settlement, self._progress.flow
+        settlement, queue, flow = self._settlement, self._queue, self._progress.flow
         if settlement.reader is Reader.AWAY:
             return 0
-        has_only_flow_limits = settlement.reader is Reader.CONNECTED and self._queue.usage.shared.shortage is None
-        if has_only_flow_limits and self._all_fit(flow.queue_messages, flow.queue_bytes):
+        is_short = queue.entries.count < flow.queue_messages and queue.bytes <= flow.queue_bytes
+        if is_short and settlement.reader is Reader.CONNECTED and queue.usage.shared.shortage is None:
             return 0
         examined = None
         for position, envelope in zip(reversed(positions), reversed(envelopes), strict=True):
@@ -67,14 +67,11 @@ class Backpressure:
 
     def _unsent_fit(self, last: int, most: int, most_bytes: int) -> bool:
         """Return whether the notifications from the next one to send up to position `last` are within both limits."""
-        if self._all_fit(most, most_bytes):
+        queue = self._queue
+        if queue.entries.count <= most and queue.bytes <= most_bytes:
             return True
         head = self._progress.next_to_send()
-        return head is None or self._queue.entries.fit(head.position, last, most, most_bytes)
-
-    def _all_fit(self, most: int, most_bytes: int) -> bool:
-        """Return whether the whole queue is within both limits, which takes no search for its unsent part."""
-        return self._queue.entries.count <= most and self._queue.bytes <= most_bytes
+        return head is None or queue.entries.fit(head.position, last, most, most_bytes)
 
     def space(self) -> int:
         """Return how many notifications can be added before the queue is half-way to dropping or blocking."""
