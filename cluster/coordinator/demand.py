@@ -15,7 +15,7 @@ After a small step of growth, DRAINING lasts only for what is left of LASTING_MS
 a backlog without a noticeable wait, so within that time DRAINING also continues while any process is LOADED.
 
 The connection points do not report every wait. Batches come in waves, and publishers with one batch in flight each may
-never be late. So while publications arrive, a load of FULL is saturation in itself, and one of NO_IDLE continues it.
+never be late. So while publications arrive, a load of FULL is saturation in itself, and it continues while LOADED.
 
 A process that one publisher keeps busy does not count, because more workers would not help.
 """
@@ -36,10 +36,12 @@ UPDATE_MS = 200
 LOGIN_WEIGHT = 0.25
 """Time that is spent on logins counts for this much, because a reconnect storm ends by itself."""
 NO_IDLE = 0.9
-"""Small batches keep a process at most this busy. Above it, the load rises to 1, at once if publishers wait."""
+"""A process that is this busy has no idle time. Its load is then its busy time if it reports that publishers wait."""
+SMALL_BATCHES = 0.55
+"""Below this estimate, small batches explain a lack of idle time. Above it, the load rises to 1 as that time goes."""
 FULL = 0.98
 """A process with this load is saturated even if no connection point reports that publishers wait."""
-LEARNING = 0.2  # the weight of one measurement in `_message_factor`
+LEARNING = 0.2  # the weight of one measurement in `_measured_s`
 MEMORY_MS = 6 * 3_600_000  # the time constant with which it decays, in case the messages have become cheaper
 NEARLY_LOADED = 0.7  # from this mean load on, the next worker's process is started in advance
 MEASURABLE = 0.03  # below this load, the capacity is not estimated
@@ -59,10 +61,10 @@ class Demand:
         self.is_saturated = False  # at the latest update
         self.flooded_slots: Collection[int] = ()
         """The connection points at which one publisher causes much of the load, as rebalancing has measured."""
-        self._message_factor = 0.0
-        """What a connection point's messages took at the last high load, as a multiple of their usual cost.
+        self._measured_s = 0.0
+        """The busy time that a connection point needed for one unit of `Work.messages` when it was last saturated.
 
-        Small batches hide that messages are expensive, as large ones are. The cluster would then shrink too far.
+        Small batches can hide that messages are expensive. The cluster would then shrink too far, again and again.
         """
         self._left_ms = 0.0  # of saturation, until it is LASTING
         self._updated_ms = self._saturated_ms = shared.now_ms  # the latest update, and the latest with saturation
@@ -86,11 +88,11 @@ class Demand:
         for peer, work in self._works(shared.records, {}).items():
             processes.setdefault(shared.records[peer].process or peer, {})[peer] = work
         self.of_slice, self.of_process = {}, {}
-        self._message_factor *= max(1 - elapsed_ms / MEMORY_MS, 0)
+        self._measured_s *= max(1 - elapsed_ms / MEMORY_MS, 0)
         for works in processes.values():
             self.of_slice |= (loads := self._loads(works))
-            self.of_process |= dict.fromkeys(loads, load := sum(loads.values()))
-            if load >= LOADED:
+            self.of_process |= dict.fromkeys(loads, sum(loads.values()))
+            if self._is_limit(works):
                 self._learn(works, elapsed_ms)
         may_count = self._moves_clients and (self._do_publishers_wait() or self._is_any_process_full())
         weights = list(map(self._saturation_weight, processes.values())) if may_count else []
@@ -112,18 +114,27 @@ class Demand:
 
     def _loads(self, works: dict[Peer, Work]) -> dict[Peer, float]:
         """Return the loads of the slices of one process."""
-        loads = {peer: one.load(self._message_factor * (peer.layer == CONNECTION_POINT)) for peer, one in works.items()}
+        loads = {peer: one.load(self._measured_s * (peer.layer == CONNECTION_POINT)) for peer, one in works.items()}
         total, busy = sum(loads.values()), sum(one.busy for one in works.values())
-        is_limit = any(SLOWED_GAUGE + "process" in self._shared.records[peer].counters for peer in works)
-        whole = min(max(total, busy if is_limit and busy >= NO_IDLE else (busy - NO_IDLE) / (1 - NO_IDLE)), 1.0)
-        return {peer: whole * (load / total if total else 1 / len(loads)) for peer, load in loads.items()}
+        if self._is_limit(works):
+            whole = busy
+        elif total >= SMALL_BATCHES:
+            whole = max(total, (busy - NO_IDLE) / (1 - NO_IDLE))
+        else:
+            whole = total
+        return {peer: min(whole, 1.0) * (load / total if total else 1 / len(loads)) for peer, load in loads.items()}
+
+    def _is_limit(self, works: dict[Peer, Work]) -> bool:
+        """Return whether a process has no idle time, and reports that publishers wait for it."""
+        is_reported = any(SLOWED_GAUGE + "process" in self._shared.records[peer].counters for peer in works)
+        return is_reported and sum(one.busy for one in works.values()) >= NO_IDLE
 
     def _learn(self, works: dict[Peer, Work], elapsed_ms: int) -> None:
         for peer, work in works.items():
             # Only large batches show the cost, and only if the messages are the cause of the load.
             if peer.layer == CONNECTION_POINT and work.messages > work.events / 2 + 10 * work.logins:
                 weight = LEARNING * min(elapsed_ms / 1000, 1)
-                self._message_factor += weight * (work.needed / work.messages - self._message_factor)
+                self._measured_s += weight * (work.busy / work.messages - self._measured_s)
 
     def _do_publishers_wait(self) -> bool:
         records = self._shared.records.values()
@@ -131,7 +142,7 @@ class Demand:
 
     def _is_any_process_full(self) -> bool:
         # DRAINING begins with a resize, and so does not show that a process has been saturated.
-        threshold = NO_IDLE if self.saturation in (BRIEF, RECURRING, LASTING) else FULL
+        threshold = LOADED if self.saturation in (BRIEF, RECURRING, LASTING) else FULL
         return max(self.of_process.values(), default=0) >= threshold and self._publications_per_s() > 0
 
     def _publications_per_s(self) -> float:
@@ -140,7 +151,7 @@ class Demand:
 
     def _saturation_weight(self, works: dict[Peer, Work]) -> float:
         """Return how much a process's time counts towards lasting saturation, from 0 to 1."""
-        busy, messages, logins, _ = map(sum, zip(*works.values(), strict=True))
+        busy, _, _, messages, logins = map(sum, zip(*works.values(), strict=True))
         if busy < NO_IDLE or any(peer.layer == CONNECTION_POINT and peer.slot in self.flooded_slots for peer in works):
             return 0.0
         return LOGIN_WEIGHT if logins > messages else 1.0

@@ -3,11 +3,17 @@
 Busy time is no measure of that. Every batch has a fixed cost, and a process makes its batches as small as its idle time
 allows, so it is 65 % busy at a load of 5 %. That cost disappears as the load rises and the batches grow.
 
-So the busy time is divided in the proportion of what the slice's messages and its events usually cost. Only the ratios
-of these costs matter, because the measured time supplies the speed of the machine. Time that the events cannot explain
-even on a slow machine, such as that of heavy filters, is load in any case.
+So the measured busy time is divided in two:
 
-`coordinator/demand.py` combines the slices' loads. The costs are fitted to `bench.autoscale`.
+* The *intake* is the time in which a connection point parses and accepts publications. It hardly shrinks with batching,
+  so it is load. Timing it shows what these messages cost on this machine, whatever their format, size and permissions.
+* The rest is load as far as the events are full. An event is full if it has many messages, or if it takes long, as with
+  heavy filters and rules.
+
+A regression of a batch's time on its size would need no constants, but fails: a slow moment makes the next batch
+larger, and a commit and the acknowledgements charge a batch's cost to later ones.
+
+`coordinator/demand.py` combines the slices' loads. `bench.estimate` compares the result with the true capacity.
 """
 
 from collections.abc import Sequence
@@ -16,48 +22,48 @@ from typing import NamedTuple
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 from cluster.metrics.aggregates import Pair, busy_of, rate
 
-MESSAGE_US, BATCHED_US, READING_US = 40, 1.2, 12
-"""A connection point's cost of a message that travels alone, of one in an SDK batch, and of a reading in a rule."""
-LOGIN_US = 1200
-"""The cost of a login, or of the departure of a session."""
-UNIT_US: dict[str, dict[str, float]] = {
+BATCHED = 1500
+"""An event is half full with this many messages that are handled as columns."""
+HALF_FULL: dict[str, dict[str, int]] = {
     CONNECTION_POINT: {
-        "mqtt_messages": MESSAGE_US - BATCHED_US,
-        "accepted": BATCHED_US,
-        "notifications": BATCHED_US,
-        "folded": READING_US,
+        "mqtt_messages": 60,
+        "folded": 25,
+        "accepted": BATCHED,
+        "notifications": BATCHED,
+        "intake_bytes": 6000,
     },
-    ACCESS_POINT: {"publications": 0.7},
-    MATCHER: {"publications": 2},
-    EXIT_POINT: {"released": 8},
+    ACCESS_POINT: {"publications": BATCHED},
+    MATCHER: {"publications": BATCHED},
+    EXIT_POINT: {"released": BATCHED},
 }
-"""By layer and counter name, the CPU time in microseconds of one counted message or rule input."""
-EVENT_US = {CONNECTION_POINT: 310, ACCESS_POINT: 45, MATCHER: 160, EXIT_POINT: 175}
-"""The fixed cost of one event of the state machine, with its part of the event loop's work."""
-SLOWEST = 4
-"""On a slow machine, events take up to this many times as long."""
+"""By layer and counter, the count that costs as much as the fixed part of one event."""
+LOGIN_EVENTS = 20
+"""A login, or the departure of a session, costs as much as the fixed part of this many events."""
+LONG_EVENT_S = {CONNECTION_POINT: 0.005, ACCESS_POINT: 0.002, MATCHER: 0.002, EXIT_POINT: 0.002}
+"""An event that takes this long is half full, whatever it holds. Its fixed part is much shorter on any machine."""
+INTAKE_FACTOR = 2
+"""A publication's socket read, its TLS record and its acknowledgement take about as long again as its intake."""
 FULL_BATCHES = 1.25
 """At its capacity, a process needs this many times the cost of its messages, because batches cannot grow for ever."""
 
 
 class Work(NamedTuple):
-    """What a slice has done between two reports, in fractions of that time. All but `busy` are at the usual costs."""
+    """What a slice has done between two reports."""
 
     busy: float
-    messages: float
-    logins: float
+    """The fraction of the time for which it has worked."""
+    needed: float
+    """The same without the fixed cost of its events."""
     events: float
-    """Without the events of the logins."""
+    """Events per second."""
+    messages: float
+    """The cost of a second's messages, in fixed parts of an event."""
+    logins: float
+    """Likewise for the logins."""
 
-    @property
-    def needed(self) -> float:
-        """The busy time without the fixed cost of the events."""
-        speed = self.busy / (self.messages + self.logins + self.events or 1)
-        return self.busy - min(speed, SLOWEST) * self.events
-
-    def load(self, message_factor: float = 0.0) -> float:
-        """Return the load, given that messages are known to take at least this many times their usual cost."""
-        return min(FULL_BATCHES * max(self.needed, message_factor * self.messages), self.busy)
+    def load(self, measured_s: float = 0.0) -> float:
+        """Return the load, given the busy time that a saturated process has needed for one unit of `messages`."""
+        return min(max(FULL_BATCHES * self.needed, measured_s * self.messages), self.busy)
 
 
 def work_of(layer: str, pair: Pair) -> Work | None:
@@ -65,12 +71,20 @@ def work_of(layer: str, pair: Pair) -> Work | None:
     if (busy := busy_of(pair)) is None:
         return None
 
-    def cost(us: float, *keys: str) -> float:
-        return us * (rate(pair, *keys) or 0.0) / 1e6
+    def per_s(*keys: str) -> float:
+        return rate(pair, *keys) or 0.0
 
-    messages = sum(cost(us, key) for key, us in UNIT_US[layer].items())
-    logins = cost(LOGIN_US, "logins_accepted", "clients_moved")
-    return Work(busy, messages, logins, max(cost(EVENT_US[layer], "events") - logins, 0.0))
+    events, logins = per_s("events"), LOGIN_EVENTS * per_s("logins_accepted", "clients_moved")
+    messages = sum(per_s(key) / count for key, count in HALF_FULL[layer].items())
+    if not events:
+        return Work(busy, busy, events, messages, logins)
+    # Unlike `busy`, this includes the spare time, because the events of that time are counted too.
+    awake = per_s("useful_us") / 1e6
+    intake = min(INTAKE_FACTOR * per_s("intake_us") / 1e6, awake)
+    rest = awake - intake
+    # The ratio of the useful part to the fixed one. The cube keeps a slow machine's short events from counting.
+    fullness = (messages + logins) / events + (rest / events / LONG_EVENT_S[layer]) ** 3
+    return Work(busy, intake + rest * fullness / (1 + fullness), events, messages, logins)
 
 
 LEAP = 8

@@ -7,12 +7,23 @@ message, regardless of how many publications the message holds.
 A Report contains totals since the slice started, plus a few minima and maxima over the last interval.
 """
 
-from collections.abc import MutableSequence
+from collections.abc import Mapping, MutableSequence
 from operator import itemgetter
 
 import numpy as np
 
-from cluster.messages import Batch, Deliver, Event, Publications, Received, Report, Result, Stored
+from cluster.messages import (
+    Batch,
+    ClientBytes,
+    ClientReads,
+    Deliver,
+    Event,
+    Publications,
+    Received,
+    Report,
+    Result,
+    Stored,
+)
 from cluster.metrics.busiest import Busiest
 from cluster.metrics.catalogue import BY_NAME, METRICS, Kind
 from cluster.metrics.histogram import Histogram
@@ -62,6 +73,10 @@ class Measures:
         """In a matcher, the sample that estimates which subscriptions match most often; otherwise None."""
         self.waits: Waits | None = None
         """Set in a connection point."""
+        self.counters: Mapping[str, int] = {"accepted": 0}
+        """In a connection point, its state machine's counters."""
+        self._accepted = 0  # that counter after the latest read
+        self._intake_ns = self._intake_bytes = 0  # the totals of the reads that had publications (`load.py`)
 
     # Input from the shell
 
@@ -83,7 +98,10 @@ class Measures:
         self.useful_ns += spent_ns + decoding_ns
         self._events += 1
         if type(event) is not Received:
-            if type(event) is Stored:
+            if type(event) is ClientBytes or type(event) is ClientReads:
+                if self._accepted != self.counters["accepted"]:
+                    self._record_intake(event, spent_ns)
+            elif type(event) is Stored:
                 self.stored_upto = event.upto
                 if self.waits is not None:
                     self.waits.stored(event.upto, now_us)
@@ -105,6 +123,14 @@ class Measures:
                 if self._subscribe_ack is not None:
                     self._subscribe_ack.add(max(now_us - asked_us, 0))
             self.answered.clear()
+
+    def _record_intake(self, event: ClientBytes | ClientReads, spent_ns: int) -> None:
+        self._accepted = self.counters["accepted"]
+        self._intake_ns += spent_ns
+        if isinstance(event, ClientBytes):
+            self._intake_bytes += len(event.data)
+        else:
+            self._intake_bytes += sum(map(len, map(itemgetter(1), event.reads)))
 
     def _record_age(self, message: Publications | Batch | Result, count: int, now_us: int) -> None:
         """Record the latency of a message's publications since the broker accepted them.
@@ -161,7 +187,9 @@ class Measures:
         for layer, _, messages, size in self.lanes:
             for key, value in ((f"backlog_{layer}_messages", messages), (f"backlog_{layer}_bytes", size)):
                 totals[key] = totals.get(key, 0) + value
-        return totals if self.waits is None else totals | self.waits.gauges
+        if self.waits is not None:
+            totals |= self.waits.gauges | {"intake_us": self._intake_ns // 1000, "intake_bytes": self._intake_bytes}
+        return totals
 
     def histograms(self) -> dict[str, list[int]]:
         """Return each histogram's bucket counts followed by its sum in microseconds, keyed as in the catalogue."""

@@ -31,7 +31,8 @@ from tests.support.cluster.coordinator import Control
 
 CAPACITY, CORES = 5000, 16  # messages per second of one worker
 SPREAD = 1.4  # what a message costs among several workers, as a multiple
-EVENT_S = 620e-6
+EVENT_S = 1e-3
+INTAKE = 0.15  # the part of the cost of a message that is timed as its intake
 MOVE_S, LOGIN_S, BACK_S = 0.002, 0.0025, 1.0  # the CPU time of a move at each side and of a login; a device's pause
 BATCH_S = 1.0  # for one batch of moves to leave a saturated worker
 DEVICE_QUEUE = 100  # a device skips further readings
@@ -70,7 +71,7 @@ class Worker:
         self.fleet, self.slot, self.table, self.out = fleet, slot, ClientTable(), []
         self.shedding = Shedding(fleet, self.table, self.out, self)
         self.batch, self.batch_due_s, self.debt_s, self.is_late = [], 0.0, 0.0, False
-        self.busy_s = self.served = self.events = self.logins = 0.0
+        self.busy_s = self.intake_s = self.served = self.events = self.logins = 0.0
         self.latencies = [0] * (BUCKETS + 1)
 
     @property
@@ -112,6 +113,7 @@ class Worker:
         filled = 0.04 + 0.86 * served / (served + 70 * step_s)
         busy = min(max(filled * fleet.random.normal(1, 0.02), (served * cost_s + login_s) / step_s), 1.0)
         self.busy_s, self.served, self.logins = self.busy_s + busy * step_s, self.served + served, self.logins + login_s
+        self.intake_s += INTAKE * served * cost_s
         self.events += (max(busy - needed, 0) * step_s + login_s) / EVENT_S
         self.latencies[DELAY_BOUNDS_MS.index(wait_ms := 500 if self.is_late else 30)] += round(served)
         self.latencies[-1] += 1000 * wait_ms * round(served)
@@ -124,6 +126,8 @@ class Worker:
         if peer.layer == CONNECTION_POINT:
             counters |= dict.fromkeys(("accepted", "notifications", "folded"), served) | {
                 "useful_us": busy_us,
+                "intake_us": round(1e6 * self.intake_s),
+                "intake_bytes": 120 * served,
                 "mqtt_messages": 2 * served,
                 "events": round(self.events),
                 "logins_accepted": round(self.logins / LOGIN_S),

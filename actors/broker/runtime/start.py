@@ -433,6 +433,7 @@ def _prepare_connection_point(
     assert isinstance(machine, ConnectionPoint), "only connection points serve clients"
     measures.answered = machine.answered
     measures.waits = machine.waits
+    measures.counters = machine.counters
     machine.limit_watch.memory_fill = lambda: usable_memory()[1]
     machine.reloading.fit = fit_to_open_files
     machine.parts.connections.possible = possible_connections(config.client_limits.connections)

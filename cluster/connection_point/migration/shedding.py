@@ -27,8 +27,9 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.messages import COORDINATOR_PEER, Send
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.rebalancing import ChooseClients, ClientsChosen, LoadMeasured, MeasureLoad, Share, ShedClients
-from cluster.metrics.load import BATCHED_US, MESSAGE_US, READING_US
 
+MESSAGE_US, BATCHED_US, READING_US = 40, 1.2, 12
+"""The usual cost of a message that travels alone, of one in an SDK batch, and of a reading in a rule."""
 NOTIFICATION, DURABLE_NOTIFICATION = 1 / 3, 1 / 2
 """The cost of a notification, and of one that is stored and settled, in publications that pass a whole worker."""
 UNBATCHED_PER_S = 20

@@ -18,12 +18,12 @@ class Worker(Control):
         self.totals = Counter()
         self.serve().work(0, seconds=2)
 
-    def work(self, busy, *, seconds, publications=5000, do_publishers_wait=False):
+    def work(self, busy, *, seconds, publications=5000, do_publishers_wait=False, events=0):
         """Return the state of saturation after each of these seconds."""
         self.gauges = {CP: {"slowed_ms:elsewhere": 1000}} if do_publishers_wait else {}
         states = []
         for _ in range(seconds):
-            self.totals.update(useful_us=round(1e6 * busy), accepted=publications)
+            self.totals.update(useful_us=round(1e6 * busy), accepted=publications, events=events)
             self.say(CP, Report(self.now_ms, dict(self.totals), {}, [], None))
             self.pass_ms(1000)
             states.append(self.machine.status()["load"]["saturation"])
@@ -46,3 +46,9 @@ def test_a_process_without_any_idle_time_is_saturated_although_no_publisher_is_l
 @pytest.mark.parametrize(("busy", "publications"), [(0.94, 5000), (1, 0)])
 def test_a_process_that_keeps_no_publisher_waiting_is_not_saturated(busy, publications):
     assert Worker().work(busy, seconds=5, publications=publications) == 5 * [None]
+
+
+def test_small_batches_that_leave_no_idle_time_are_no_saturation():
+    worker = Worker()
+    assert worker.work(1, seconds=5, publications=20_000, events=1500) == 5 * [None]
+    assert worker.machine.status()["load"]["share"] < 0.5

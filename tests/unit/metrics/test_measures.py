@@ -3,6 +3,7 @@
 import random
 import re
 from bisect import bisect_left
+from collections import deque
 
 import pytest
 
@@ -17,6 +18,8 @@ from cluster.messages import (
     MATCHER,
     Batch,
     Changed,
+    ClientBytes,
+    ClientReads,
     Deliver,
     Peer,
     Publications,
@@ -42,6 +45,7 @@ from cluster.metrics.histogram import VECTOR, Histogram
 from cluster.metrics.measures import Measures
 from cluster.metrics.observed import Ledger
 from cluster.metrics.series import autoscaler_series, series_of
+from cluster.metrics.waits import Waits
 from cluster.wire.codec import FrameReader
 from cluster.wire.columns import UINT32, UINT64, pack
 from cluster.wire.lane import Lane
@@ -304,3 +308,12 @@ def test_ages_are_counted_like_single_values() -> None:
         for one in times:
             singly.add(max(25 - one, 0))
         assert together.state == singly.state
+
+
+def test_only_the_reads_with_publications_are_intake() -> None:
+    measures, counters = Measures(CONNECTION_POINT, 1000), {"accepted": 0}
+    measures.waits, measures.counters = Waits(deque(), lambda _: ()), counters
+    read = ClientBytes(1, b"1234", 0)
+    for counters["accepted"], event in ((0, read), (1, read), (3, ClientReads([read, read])), (3, ClientReads([read]))):
+        measures.took(event, 0, 5000)
+    assert (measures.totals()["intake_us"], measures.totals()["intake_bytes"]) == (10, 12)
