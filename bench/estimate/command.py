@@ -3,9 +3,10 @@
     python -m bench.estimate --seed 7
     python -m bench.estimate --seed 7 --checkout ../released
 
-For each load, one worker is saturated. A second one then gets 15 % and 50 % of that throughput, with default settings,
-and is saturated only afterwards. The true capacity is the mean of both throughputs. The worker and the load generator
-need an idle core each. The exit status is 1 if an estimate is off by more than a factor of 1.5.
+For each load, one worker is saturated. A second one then gets 15 % and 50 % of that throughput, and is saturated
+only afterwards. The true capacity is the mean of both throughputs. The settings are the defaults, except that the
+cluster does not grow. The worker and the load generator need an idle core each. The exit status is 1 if an estimate is
+off by more than a factor of 1.5.
 """
 
 import argparse

@@ -53,7 +53,7 @@ class Result(NamedTuple):
 
 async def measure(load: Load, setup: Setup) -> Result:
     """Saturate one worker, then read the estimates of a fresh one, and then saturate that too."""
-    async with worker(load, setup, processes={"placement": "shared"}) as (fleet, _):
+    async with worker(load, setup) as (fleet, _):
         fleet.saturate(setup.seconds / 4)
         before_per_s = fleet.saturate(0.75 * setup.seconds)
     estimates = []
@@ -65,16 +65,17 @@ async def measure(load: Load, setup: Setup) -> Result:
             found = [one["load"]["capacity_per_s"] for one in later if one["load"]["capacity_per_s"]]
             estimates.append(statistics.median(found) if found else None)
         fleet.settle()
-        after_per_s = fleet.saturate(0.75 * setup.seconds)  # too briefly for the cluster to grow
+        after_per_s = fleet.saturate(0.75 * setup.seconds)
     return Result([before_per_s, after_per_s], estimates)
 
 
 @contextlib.asynccontextmanager
-async def worker(load: Load, setup: Setup, **sections: Any) -> AsyncIterator[tuple[Fleet, Path]]:
+async def worker(load: Load, setup: Setup) -> AsyncIterator[tuple[Fleet, Path]]:
     """Start a broker, and yield the load's clients, which have logged in, and the broker's folder."""
     with tempfile.TemporaryDirectory(prefix="kw-") as folder:  # Ray's sockets need a short path
         port, authority = free_ports(2 * PORTS), None
-        sections |= {"client_port": {"port": port}, "mqtt": {"port": port + PORTS}}
+        sections: dict[str, Any] = {"client_port": {"port": port}, "mqtt": {"port": port + PORTS}}
+        sections["processes"] = {"placement": "shared"}  # otherwise the logins or the filters could add a worker
         if setup.command == "up":
             sections["web"] = {"enabled": False}
         if load.has_tls:
