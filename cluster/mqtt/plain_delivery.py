@@ -18,6 +18,7 @@ from zlib import crc32
 import msgspec
 
 from cluster.errors import CodecError
+from cluster.helpers.empty import NO_DICT
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import PacketType, Properties
 from cluster.mqtt.payloads import SDK_QOS, message_of
@@ -162,19 +163,20 @@ def _packets(
     """Encode publications as PUBLISH packets.
 
     `numbers` has the subscription that each publication matches, or _SEVERAL if it matches more than one.
-    `publishers` has each one's publisher, or is empty.
+    `publishers` has each one's publisher, or is empty; see `plain_packets`.
     """
     if len(payload) > PLAIN_BYTES * len(numbers):  # on average four times too large, so not worth decoding
         return PlainPackets([b""] * (len(numbers) // 4))
     array = _array_head(_ARRAY, len(numbers) // 4) + payload
+    # A batch that begins with an MQTT message is converted only if an SDK publication follows.
+    sdk_messages = _sdk_messages(array, publishers) if publishers else None
     try:
-        publications = decode(_parts, array)
+        publications = [NO_DICT] * len(sdk_messages) if sdk_messages and all(sdk_messages) else decode(_parts, array)
     except CodecError:
         return PlainPackets([b""] * (len(numbers) // 4))
     longest = min(limit or PLAIN_BYTES, PLAIN_BYTES) - 3  # the fixed header takes up to three bytes
     packets, tails, copies = [b""] * len(publications), [b""] * len(publications), [0] * len(publications)
     qos_total = 0
-    sdk_messages: list[tuple[str, bytes] | None] | None = None  # until the first SDK publication needs them
     places: defaultdict[int, list[int]] = defaultdict(list)  # by subscription, if there are several
     for index, number in enumerate(unpack(UINT32, numbers)) if len(forms) > 1 else ():
         places[number].append(index)

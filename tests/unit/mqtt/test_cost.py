@@ -4,6 +4,7 @@ import pytest
 
 from cluster.connection_point.journal import Discard, SaveSession
 from cluster.messages import ClientConnected, Tick
+from cluster.mqtt import plain_delivery
 from cluster.mqtt.packets import PubackPacket, SubscribePacket, TopicRequest, UnsubscribePacket
 from cluster.wire.codec import encode_frame
 from tests.support.cluster import connection_point as sdk
@@ -63,6 +64,18 @@ def test_calls_per_sdk_publication_to_a_persistent_session(attributes, topic):
     calls = calls_of(lambda: send(sdk.publish(41, 40, no2=42, **attributes)))
     assert [(one.topic, one.payload, one.qos) for one in fleet.got(0)] == [(topic, b'{"no2":42}', 1)] * 40
     assert calls <= 40 * 12
+
+
+def test_a_batch_of_sdk_publications_is_decoded_once(monkeypatch):
+    decoded, decode = [], plain_delivery.decode
+    monkeypatch.setattr(plain_delivery, "decode", lambda decoder, data: decoded.append(data) or decode(decoder, data))
+    fleet, _ = with_persistent_subscriber(0)
+    fleet.assembly.feed(fleet.peer, ClientConnected(1))
+    for frame in (sdk.hello("lab"), sdk.publish(1, 40, topic="t", uncached=True)):
+        fleet.send({1: encode_frame(frame)})
+        fleet.settle()
+    assert acknowledge(fleet) == 40
+    assert len(decoded) == 1
 
 
 def test_a_message_to_a_persistent_session_costs_one_disk_sync_and_a_tick_saves_the_last_acknowledgement():
