@@ -111,10 +111,10 @@ class NotificationIntake:
         self._exit_points.add(exit_point)
         matches = len(message.numbers) // 4
         self.budget.estimated_ns = RULE_NS * matches  # the worst case, which needs no look at the sessions
-        if self.budget.estimated_ns > self.budget.limit_ns:
+        may_be_costly = self.budget.estimated_ns > self.budget.limit_ns
+        if may_be_costly and (count := affordable(message, self._table, self.budget)) < len(message.run) // 4:
             self.deliver_gathered()
-            if (count := affordable(message, self._table, self.budget)) < len(message.run) // 4:
-                return self._deliver_head(exit_point, message, count)
+            return self._deliver_head(exit_point, message, count)
         if fast_paths.ENABLED and len(self._exit_points) > 1 and matches <= GATHERED_MATCHES and can_merge(message):
             self.gathered.append(message)
             self._gathered_tokens += tokens_of(exit_point, message)

@@ -60,6 +60,15 @@ def test_plain_notifications_are_not_divided():
     assert feed(edge, one_run(edge, connection, 100)) == (100, None)
 
 
+def test_small_messages_are_still_gathered_after_a_pause():
+    edge, connection = subscribed("a > 1")
+    feed(edge, one_run(edge, connection, 1))
+    edge.feed(Timed(10**9))  # plain notifications are never divided, so no later measurement corrects this one
+    for slot, first in ((1, 2), (0, 22), (1, 42)):
+        edge.feed(Received(Peer(EXIT_POINT, slot), one_run(edge, connection, 20, first)))
+    assert len(edge.machine.parts.notification_intake.gathered) == 3
+
+
 @pytest.mark.parametrize("is_head_stored_early", [False, True])
 def test_a_divided_run_is_confirmed_once_all_its_parts_are_on_disk(is_head_stored_early):
     edge, _ = edge_with(KNOWING)
