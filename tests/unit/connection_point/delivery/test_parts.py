@@ -1,11 +1,14 @@
 """A connection point handles a costly Deliver message in parts, and confirms each run once, after its last part."""
 
 import msgspec
+import numpy as np
 import pytest
 
+from cluster.connection_point.delivery.deliver_cost import RULE_NS, affordable
 from cluster.connection_point.journal import RemovePublisher
+from cluster.helpers.part_budget import PartBudget
 from cluster.messages import EXIT_POINT, Delivered, Peer, PutBack, Received, RoundEnded, Store, Stored, Timed
-from cluster.wire.columns import UINT32, UINT64, pack
+from cluster.wire.columns import U32, UINT32, UINT64, pack
 from tests.support.cluster.connection_point import deliver
 from tests.unit.connection_point.rules.rules_support import KNOWING, edge_with
 
@@ -52,6 +55,25 @@ def test_the_measured_time_sizes_the_parts():
     assert feed(edge, rest) == (75, None)
     assert confirmed(edge) == [70]
     assert edge.machine.counters["folded"] == 200
+
+
+def test_copying_a_large_rest_does_not_crowd_out_the_work():
+    edge, connection = subscribed(RULE)
+    sessions, publications = 1000, 1000
+    ones = np.ones(sessions * publications, U32).tobytes()
+    message = msgspec.structs.replace(
+        one_run(edge, connection, publications),
+        sessions=pack(UINT32, [edge.session_number(connection)] * sessions),
+        notifications=pack(UINT32, [publications] * sessions),
+        publication=pack(UINT32, range(publications)) * sessions,
+        matches=ones,
+        numbers=ones,
+    )
+    budget, copying_ns = PartBudget(), 100_000_000  # more than a part may take, however small it is
+    for _ in range(4):
+        work_ns = RULE_NS * sessions * affordable(message, edge.machine.parts.table, budget)
+        budget.timed(copying_ns + work_ns)
+    assert 2 * copying_ns <= work_ns <= 3 * copying_ns
 
 
 def test_plain_notifications_are_not_divided():
