@@ -58,6 +58,7 @@ KNOWN = {
     "forms-from-disk-trusted": 17,
     "given-is-kept": 2,
     "guard-ends-too-early": 12,
+    "handed-over-too-early": 3,
     "holes-in-exit-sequences": 2,
     "keys-not-on-disk": 62,
     "late-hits-trusted": 2,

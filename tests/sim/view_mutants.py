@@ -7,6 +7,8 @@ in the coordinator's log.
 from collections import deque
 from typing import Any
 
+import msgspec
+
 from cluster.access_point.machine import AccessPoint
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.coordinator.steps import Steps
@@ -363,16 +365,12 @@ def handed_over_too_early(replace: Replace) -> None:
     original = Handover.arrived
 
     def arrived(self: Handover, slot: int, message: PublisherStates) -> Any:
-        known = self._arriving
-        states = [
-            one if (one.publisher, one.instance) not in known or not one.released else _stale(one, known)
-            for one in message.states
-        ]
+        states = [_stale(self, one) for one in message.states]
         return original(self, slot, PublisherStates(message.epoch, states, message.last))
 
-    def _stale(state: PublisherState, known: Any) -> PublisherState:
-        released = known[state.publisher, state.instance].released
-        return PublisherState(state.publisher, state.instance, released, state.pending)
+    def _stale(self: Handover, state: PublisherState) -> PublisherState:
+        copied = self._arriving.get((state.publisher, state.instance, state.home))
+        return state if copied is None else msgspec.structs.replace(state, released=copied.released)
 
     replace(Handover, "arrived", arrived)
 
