@@ -17,7 +17,7 @@ from cluster.coordinator.operations import MERGE, Operations
 from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
-from cluster.coordinator.stored_state import BY_LOAD, BY_REQUEST
+from cluster.coordinator.stored_state import ABORTED_BY_OPERATOR, BY_LOAD, BY_REQUEST
 from cluster.coordinator.subscribers import FIXED_GAUGE, subscriber_obstacle, would_miss
 from cluster.coordinator.target import (
     COPIES,
@@ -233,7 +233,7 @@ class ScaleRequests:
         if operation is None or not self._operations.running:
             raise TargetError("there is nothing to abort: no operation is running")
         stored.repair = None
-        self._abort("by the operator")
+        self._abort(ABORTED_BY_OPERATOR)
         return {"operation": operation.number, "state": "aborted"}
 
     def _abort(self, reason: str) -> None:

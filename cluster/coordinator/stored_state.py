@@ -11,6 +11,8 @@ from cluster.view.assignment import Grid
 
 BY_REQUEST, BY_LOAD = "request", "load"
 RESTARTS_KEPT = 100
+ABORTED_BY_OPERATOR = "by the operator"
+"""The `Operation.reason` after an `abort` request."""
 
 
 class StoredState(msgspec.Struct, array_like=True):
