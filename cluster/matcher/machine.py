@@ -134,7 +134,7 @@ class Matcher:
             return self._match(event.peer, batch) if batch.epoch >= self._recovered else []
         if type(event) is RoundEnded:
             if event.rested and (self._transfer is not None or self._leftovers):
-                self._step(event.now_us)
+                self._step(event.now_us, event.step_ns // 1000)
         elif type(event) is Received:
             self._received(event.peer, event.message)
         elif type(event) is Tick:
@@ -278,9 +278,9 @@ class Matcher:
             self._transfer.begin_with(self.index.export_statistics())
         self._prioritise_leftovers()
 
-    def _step(self, now_us: int) -> None:
+    def _step(self, now_us: int, previous_us: int) -> None:
         """Do one step of background work. What a view change waits for comes first."""
-        transfer, budget_us = self._transfer, self._pace.budget_us(now_us)
+        transfer, budget_us = self._transfer, self._pace.budget_us(now_us, previous_us)
         if transfer is None:
             self._sweep(budget_us)
         elif self._leftovers.urgent:  # Ready waits for both

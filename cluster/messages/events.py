@@ -172,6 +172,8 @@ class RoundEnded(NamedTuple):
     """An upper bound on how long a client's bytes have waited for this process, in microseconds."""
     unwritten_bytes: int = 0
     """What the write buffers of all clients hold together. A piece that several of them share counts once."""
+    step_ns: int = 0
+    """How long the round took that asked for the latest pause with `Again.rest`, or 0 if that is unknown."""
 
 
 class Timed(NamedTuple):

@@ -225,6 +225,7 @@ class Shell:
         self._pacing = Pacing(self._totals()) if self._serves_clients else None
         self.may_hurry = True  # `flow.gather_less_when_idle`
         self._resting = False  # whether background work is paused
+        self._step_ns = 0  # how long the step before the last such pause took
         self._waited_ns = 0  # the value of `waited_for_core_ns` at the last such pause
         self.is_stopped = self._is_closed = False  # a failure stops the shell, but only `stop` closes it
         self._ticker: asyncio.TimerHandle | None = None
@@ -432,7 +433,8 @@ class Shell:
             turn_us = self._turn_us() if self.clients.gathering.awaited else 0
             now_us, unwritten = time.monotonic_ns() // 1000, self.clients.write_buffers.held_bytes
             # The NamedTuple constructor takes twice as long as tuple.__new__.
-            ended = tuple.__new__(RoundEnded, (not self._resting, is_saturated, now_us, turn_us, unwritten))
+            fields = not self._resting, is_saturated, now_us, turn_us, unwritten, self._step_ns
+            ended = tuple.__new__(RoundEnded, fields)
             instructions = self.handler.handle(ended)
             if instructions:
                 self._execute(instructions)
@@ -466,7 +468,8 @@ class Shell:
         """
         self._resting = True
         before_ns, self._waited_ns = self._waited_ns, waited_for_core_ns()
-        pause_ns = perf_counter_ns() - self._drain_began_ns + min(self._waited_ns - before_ns, YIELD_NS_MOST)
+        self._step_ns = perf_counter_ns() - self._drain_began_ns
+        pause_ns = self._step_ns + min(self._waited_ns - before_ns, YIELD_NS_MOST)
         pause_ns = REST_NS_MIN if again.is_urgent else max(pause_ns, REST_NS_MIN)
         self._loop.call_later(pause_ns / 1e9, self._rested, again)
 

@@ -349,6 +349,25 @@ def test_a_step_that_other_work_has_delayed_gains_a_share_of_the_delay(monkeypat
     assert counts == [1, 1, 11, 20]
 
 
+def test_a_step_gains_nothing_from_the_previous_step_and_its_pause(monkeypatch) -> None:
+    monkeypatch.setattr(transfer, "SEND_US", 1000)
+    bench, counts, now_us = copying(is_urgent=False), [], 1
+    for delay_ms in (0, 55, 10, 10):
+        step_ms = 3 * counts[-1] if counts else 0  # three times the estimate
+        now_us += 1000 * (2 * step_ms + delay_ms)
+        counts.append(len(bench.machine.handle(RoundEnded(now_us=now_us, step_ns=step_ms * 10**6))) - 1)
+    assert counts[1] > 5
+    assert counts[2:] == [1, 1]
+
+
+def test_a_long_step_follows_the_measured_time(monkeypatch) -> None:
+    monkeypatch.setattr(transfer, "SEND_US", 1000)
+    bench, counts = copying(is_urgent=True), []
+    for step_ms in (0, 200, 20, 1, 60_000):
+        counts.append(len(bench.machine.handle(RoundEnded(now_us=1, step_ns=step_ms * 10**6))) - 1)
+    assert counts == [20, 2, 2, 20, 1]
+
+
 def test_a_leaver_ends_its_streams_and_goes_when_all_it_sent_is_taken() -> None:
     before, after = TWO, view(2, access_points=(4, 6), exit_points=(0, 2), matchers=(0,))
     bench = Bench(1, View(ONE.epoch, before.members, before.owners), after).prepare()

@@ -408,6 +408,24 @@ async def test_who_asks_to_be_drained_after_a_rest_has_one_whatever_else_comes()
 
 
 @conversation
+async def test_the_round_after_a_rest_is_told_the_time_of_the_step() -> None:
+    async with actors((MATCHER, 1)) as (one,):
+        steps_ns: list[int] = []
+
+        def handle(event: Event) -> list[Instruction]:
+            if not isinstance(event, RoundEnded) or not event.rested:
+                return []
+            steps_ns.append(event.step_ns)
+            return [Again(rest=True)] if len(steps_ns) == 1 else []
+
+        one.script.handle = handle  # type: ignore[method-assign]
+        one.shell.post(Tick(1))
+        while len(steps_ns) < 2:
+            await asyncio.sleep(0.005)
+        assert steps_ns[0] == 0 < steps_ns[1]
+
+
+@conversation
 async def test_bulk_data_waits_while_its_lane_is_congested() -> None:
     async with actors((MATCHER, 1), (EXIT_POINT, 1)) as (one, other):
         await one.connect(other)
