@@ -115,7 +115,12 @@ class Backlog:
         # If all lines are in debt, skip the batches in which none of them could pass anything on.
         batches = 1 + min(line.debt // part if line in ready else 0 for line, part in parts.items())
         # List the clients first, because a turn can move one to another line.
-        turns = {line: list(islice(own, max(int(count * fractions[line]), 1))) for line, own in ready.items()}
+        turns: dict[_Line, list[int]] = {}
+        spare = 0  # the turns that the earlier lines had no clients for. A smaller batch would cost more per message
+        for line in filter(ready.__contains__, self._lines):
+            most = spare + max(int(count * fractions[line]), 1)
+            turns[line] = list(islice(ready[line], most))
+            spare = most - len(turns[line])
         taken: list[ClientBytes] = []
         unused = 0
         for line in self._lines:

@@ -99,3 +99,16 @@ def test_a_line_in_debt_does_not_wait_if_no_other_has_clients():
     storm = Storm()
     storm.join([0], is_mqtt=False, packet_bytes=1_000_000)
     assert storm.run(10 * BATCH_US)[0] >= 9_000_000
+
+
+def test_a_batch_is_filled_although_a_line_has_fewer_clients_than_its_part():
+    storm = Storm()
+    storm.join(range(1000))
+    storm.run(BURST_US)
+    backlog = storm.backlog
+    for number in list(backlog.reads):
+        backlog.remove(number, storm.now_us)
+    for number in range(1001):  # the last one is a newcomer
+        backlog.add(ClientBytes(number, bytes(64), storm.now_us), is_mqtt=True)
+    taken = [read.connection for read in backlog.take_batch(backlog.reads, 256, BATCH_BYTES, storm.now_us)]
+    assert (len(taken), taken[0]) == (256, 1000)
