@@ -116,6 +116,8 @@ TICK_OVERDUE_NS = 200_000_000
 """How long after the last tick a client event triggers the next one, without waiting for the timer."""
 IDLE_NS = 200_000
 """Minimum gap between finishing one batch of input and receiving the next for the process to count as idle."""
+LONG_ROUND_NS = 10_000_000
+"""After a round of this length, further input in the same event loop iteration gets no round of its own."""
 BRIEF_NS = 1_000_000
 """Maximum processing time for which a batch of input counts as brief.
 
@@ -355,8 +357,11 @@ class Shell:
         if self._drain_due or began_ns - self._handover.worked_ns < IDLE_NS or now_ns - began_ns > BRIEF_NS:
             self._handover.worked_ns = now_ns
             self._drain_soon()
-        else:
-            self._drain()
+            return
+        self._drain()
+        if self._handover.worked_ns - now_ns > LONG_ROUND_NS:
+            # The event loop may read this socket 32 times before it runs a timer. Those reads must share one round.
+            self._drain_soon()
 
     def _dispatch_posted(self, event: Event) -> None:
         began_ns = perf_counter_ns()

@@ -227,6 +227,27 @@ async def test_ticks_add_no_rounds_to_a_state_machine_that_asks_for_one_in_each_
 
 
 @conversation
+async def test_brief_reads_with_long_rounds_do_not_keep_the_event_loop_from_its_timers(monkeypatch) -> None:
+    """The event loop reads a socket up to 32 times in a row, and a new matcher indexes each read in its round."""
+    async with actors((MATCHER, 1)) as (one,):
+        rounds: list[Event] = []
+        now_ns = [shell.perf_counter_ns()]
+
+        def handle(event: Event) -> list[Instruction]:
+            if isinstance(event, RoundEnded):
+                rounds.append(event)
+                now_ns[0] += 50 * shell.BRIEF_NS
+            return []
+
+        one.script.handle = handle  # type: ignore[method-assign]
+        monkeypatch.setattr(shell, "perf_counter_ns", lambda: now_ns[0])
+        for _ in range(32):
+            now_ns[0] += shell.IDLE_NS
+            one.shell.input_ended(now_ns[0])
+        assert len(rounds) == 1
+
+
+@conversation
 async def test_a_slice_is_not_idle_while_another_slice_of_its_process_works(monkeypatch) -> None:
     async with actors((MATCHER, 1), (ACCESS_POINT, 1)) as (one, other):
         other.shell._handover = one.shell._handover
