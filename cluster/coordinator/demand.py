@@ -32,6 +32,8 @@ from cluster.metrics.load import BRIEF, DRAINING, LASTING, LOADED, RECURRING, Wo
 
 LASTING_MS, DRAIN_MS, CALM_MS, RECUR_MS = 12_000, 45_000, 3000, 60_000
 """A worker needs LASTING_MS to clear the backlog of four seconds at three times its capacity."""
+SPIKE_MS = 2000
+"""Shorter saturation is no spike. One full report, as after a few logins, must not cause a small step before a leap."""
 UPDATE_MS = 200
 LOGIN_WEIGHT = 0.25
 """Time that is spent on logins counts for this much, because a reconnect storm ends by itself."""
@@ -179,7 +181,7 @@ class Demand:
         elif self.saturation == DRAINING and now_ms < self._drains_until_ms and is_loaded:
             self._saturated_ms = max(self._saturated_ms, now_ms)
         elif now_ms - self._saturated_ms >= CALM_MS:
-            if self.saturation in (BRIEF, RECURRING):
+            if self.saturation in (BRIEF, RECURRING) and LASTING_MS - self._left_ms >= SPIKE_MS:
                 self._recurs_until_ms = now_ms + RECUR_MS
             self.saturation = ""
 

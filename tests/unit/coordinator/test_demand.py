@@ -48,6 +48,14 @@ def test_a_process_that_keeps_no_publisher_waiting_is_not_saturated(busy, public
     assert Worker().work(busy, seconds=5, publications=publications) == 5 * [None]
 
 
+@pytest.mark.parametrize(("seconds", "expected"), [(1, "brief"), (4, "recurring")])
+def test_only_a_spike_and_not_a_single_full_report_makes_the_next_saturation_recur(seconds, expected):
+    worker = Worker()
+    worker.work(1, seconds=seconds)
+    assert worker.work(0.2, seconds=5)[-1] is None
+    assert worker.work(1, seconds=1) == [expected]
+
+
 def test_small_batches_that_leave_no_idle_time_are_no_saturation():
     worker = Worker()
     assert worker.work(1, seconds=5, publications=20_000, events=1500) == 5 * [None]
