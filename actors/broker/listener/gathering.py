@@ -36,7 +36,7 @@ import msgspec
 
 from actors.broker.listener import polling
 from actors.broker.listener.client_socket import ClientSocket
-from cluster.connection_point.endpoints.backlog import Backlog
+from cluster.connection_point.endpoints.backlog import CLIENT_BYTES, Backlog
 from cluster.messages import ClientBytes, ClientReads, Event
 from cluster.mqtt.plain_reading import MANY_PUBACKS, PUBACK_BYTES
 from cluster.wire.frames import Compressed, Consumed, Original, Publish, Settle
@@ -84,6 +84,12 @@ TURN_BYTES = 32 << 10
 """Maximum client bytes passed to the state machine per event loop iteration while socket reads are backlogged."""
 BACKLOG_US, BACKLOG_BYTES_MAX = 10_000, 1 << 20
 """The time in a turn after which publications go to the backlog. Cheap ones leave it in batches of up to this size."""
+COSTLY_BATCH_US = 150_000
+"""A batch from the backlog has fewer than TURN_BYTES only if those would take longer than this in all layers.
+
+An alarm waits for one batch on each of its two ways through them. Smaller batches would spend most of the time on their
+fixed costs, and the layers handle a long one in parts anyway.
+"""
 BACKLOG_PAUSE_US = 60_000
 """How long the backlog waits for deliveries at most, because other processes can keep those coming."""
 BEHIND_PAUSE_US = 1_000_000
@@ -103,6 +109,14 @@ class Pace(Enum):
     SAMPLING = auto()
     HURRIED = auto()
     SATURATED = auto()
+
+
+def _batch_bytes(bytes_per_us: float) -> int:
+    """Return the size of a batch from the backlog, given the rate at which the backlog has just been served."""
+    if not bytes_per_us:
+        return TURN_BYTES
+    fewest = min(TURN_BYTES, max(bytes_per_us * COSTLY_BATCH_US, CLIENT_BYTES))
+    return int(min(max(bytes_per_us * TURN_US / 2, fewest), BACKLOG_BYTES_MAX))
 
 
 class Layers(Protocol):
@@ -333,7 +347,6 @@ class Gathering:
             count = bisect_right(list(sizes), scale * TURN_BYTES)
         reads = list(map(self._waiting.pop, list(islice(self._waiting, count))))
         self._waiting_bytes = 0
-        taken_bytes = self.backlog.taken_bytes
         if self.backlog.reads:
             reads += self._take_backlog(max(turn_reads - count, turn_reads // 4))
         self.reads += (count := len(reads))
@@ -343,9 +356,7 @@ class Gathering:
             self._dispatch(ClientReads(reads))
             if self.backlog.reads and (rests := self.backlog.take_rests(time_ns() // 1000)):
                 self._dispatch(ClientReads(rests))
-            # A few large frames fill a batch too. Counted as a few reads, they would keep it at its smallest for ever.
-            filled = TURN_READS * (self.backlog.taken_bytes - taken_bytes) // self._backlog_bytes
-            self._fit_turn(max(count, filled), (perf_counter_ns() - began_ns) // 1000)
+            self._fit_turn(count, (perf_counter_ns() - began_ns) // 1000)
         self._is_behind = bool(self._waiting) and self._turn_reads < TURN_READS
         if self._waiting or (reads and self.backlog.reads and self._next_in_backlog()):
             self._dispatch_soon()
@@ -359,7 +370,7 @@ class Gathering:
     def _take_backlog(self, count: int) -> list[ClientBytes]:
         """Return the backlog's part of a batch, with the next `count` clients at most."""
         backlog, now_us = self.backlog, time_ns() // 1000
-        size = self._backlog_bytes * self._turn_reads // TURN_READS
+        size = self._backlog_bytes
         # A client that also subscribes has its acknowledgements among its publications, so it does not wait.
         awaited = backlog.reads.keys() & self.awaited.keys()
         reads = backlog.take(awaited, size // 2, now_us) if awaited else []
@@ -392,8 +403,8 @@ class Gathering:
         if (elapsed_us := now_us - self._rated_from_us) >= RATE_US:
             fitting = min((self.reads - self._rated_reads) * TURN_US // elapsed_us, SATURATED_READS_MAX)
             self._scale, self._rated_reads, self._rated_from_us = max(fitting / TURN_READS, 1), self.reads, now_us
-            fitting, self.backlog.taken_bytes = self.backlog.taken_bytes * TURN_US // 2 // elapsed_us, 0
-            self._backlog_bytes = min(max(fitting, TURN_BYTES), BACKLOG_BYTES_MAX)
+            self._backlog_bytes = _batch_bytes(self.backlog.taken_bytes / elapsed_us)
+            self.backlog.taken_bytes = 0
         return self._scale if self.pace is Pace.SATURATED and self._turn_reads == TURN_READS else 1
 
     def _fit_turn(self, count: int, took_us: int) -> None:

@@ -15,7 +15,6 @@ from actors.broker.listener.gathering import (
     SMALL_BYTES,
     TURN_BYTES,
     TURN_READS,
-    TURN_READS_MIN,
     TURN_US,
     Gathering,
     Pace,
@@ -391,10 +390,14 @@ async def test_the_backlog_of_a_client_that_leaves_or_is_taken_over_comes_at_onc
     assert (process.bytes_of(99), 99 in process.paused) == (process.sent[99], False)
 
 
+@pytest.mark.parametrize(("us_per_kib", "expected"), [(100, 250 << 10), (2000, TURN_BYTES), (30_000, 5 << 10)])
 @simulated
-async def test_a_batch_of_large_frames_grows_again_after_a_slow_turn(monkeypatch):
-    process = Overloaded(monkeypatch, size=20 * CLIENT_BYTES)
-    process.gathering.backlog.missing_bytes = lambda _: 3 * CLIENT_BYTES
-    process.gathering.turn_us, process.gathering._turn_reads = 1 << 62, TURN_READS_MIN
-    await asyncio.sleep(0.001)
-    assert process.gathering._turn_reads == TURN_READS
+async def test_the_size_of_a_batch_follows_the_cost_of_its_bytes(monkeypatch, us_per_kib, expected):
+    """Cheap bytes fill half a turn. Costly ones take longer, but not so long that an alarm is late."""
+    process, sizes = Overloaded(monkeypatch, size=200 * CLIENT_BYTES), []
+    process.gathering._dispatch = lambda event: sizes.append(sum(len(read.data) for read in event.reads))
+    monkeypatch.setattr("actors.broker.listener.gathering.monotonic_ns", lambda: 1000 * us_per_kib * sum(sizes) >> 10)
+    while len(sizes) < 100:
+        await asyncio.sleep(0)
+    assert sizes[99] == pytest.approx(expected, rel=0.25)
+    process.gathering.backlog.reads.clear()
