@@ -10,6 +10,7 @@ import yaml
 
 from actors.broker.storage.users_file import write_users
 from bench.autoscale.case import CALIBRATION, Case
+from bench.autoscale.sdk_fleet import CLIENT_FILTERS
 from bench.common.brokers import command_process
 from bench.common.certificates import certificates
 from bench.common.process import free_ports
@@ -46,6 +47,8 @@ def settings(case: Case) -> dict[str, Any]:
         "metrics": {"enabled": False},
         "web": {"enabled": False},
     }
+    if case.sdk:
+        sections["client_limits"] = {"subscriptions": CLIENT_FILTERS}
     if case.shape == CALIBRATION:
         return sections | {"processes": {"placement": "shared"}}
     return sections | {"autoscaler": case.policy}

@@ -21,8 +21,8 @@ from cluster.client.streams import SubscriptionGroup
 
 DEVICES_EACH = 20
 """A publisher is a gateway, with the window and the queue of this many devices."""
-CLIENT_FILTERS = 10_000
-"""The most that a client may have by default. Opening them causes no growth while the clients are too few to spread."""
+CLIENT_FILTERS = 15_000
+"""The most filters of one subscriber. Opening them causes no growth while the clients are too few to spread."""
 CALM_S = 3
 """The pause after that, in which the worker's measured load falls again."""
 SAMPLES = np.random.default_rng(1).integers(0, HEAVY_VALUES, (1009, len(HEAVY_SENSORS)))
