@@ -210,8 +210,7 @@ class ClientConnection:
         self._notices.unconfirmed(error.reason)
         self._channel.fail(error)
         self.events.emit("closed", error.reason)
-        if self._former_handle is not None:
-            self._former_handle.cancel()
+        self._end_draining_limit()
         former, self._former = self._former, None
         if former is not None:
             former.end(error.reason, flush=True)
@@ -519,6 +518,7 @@ class ClientConnection:
             self._notices.dropped(outcome)
         elif isinstance(outcome, Opened):
             self.count += 1
+            self._end_draining_limit()  # a migration that has lost its new connection restores everything again
             if self._ticket is not None and self._ticket.supervisor is None:
                 self._ticket.start()
                 self._notices.referred(self.partner or "")
@@ -563,11 +563,13 @@ class ClientConnection:
         Restoring thousands of subscriptions at a busy worker can take longer than FORMER_S. Until that is done, the old
         connection is the only one that gets every notification, so it has no deadline before.
         """
-        if self._former_handle is not None:
-            self._former_handle.cancel()
         if self._former is not None:
             reason = "the old connection did not drain in time"
             self._former_handle = asyncio.get_running_loop().call_later(FORMER_S, self._former.end, reason)
+
+    def _end_draining_limit(self) -> None:
+        if self._former_handle is not None:
+            self._former_handle.cancel()
 
     def _former_received(self, link: Link, data: bytes) -> None:
         former = self._protocol.former
@@ -587,8 +589,7 @@ class ClientConnection:
     def _former_over(self) -> None:
         """Finish a migration once the old connection has closed: deliver what the new connection buffered meanwhile."""
         self._former = None
-        if self._former_handle is not None:
-            self._former_handle.cancel()
+        self._end_draining_limit()
         if self._protocol.former is None or self._channel.failure is not None:
             return
         if not self._protocol.former.is_lossless:

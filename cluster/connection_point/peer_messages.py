@@ -315,7 +315,7 @@ class PeerMessages:
 
     def discard_finished(self) -> None:
         """Delete the watermarks of finished publishers, unless a receiver may need them to find its duplicates."""
-        if self._finished and not self._parts.client_departure.may_have_copies:
+        if self._finished and not self._parts.client_departure.may_have_copies():
             self._parts.notification_intake.discard_publishers(list(self._finished))
             self._finished.clear()
 

@@ -25,7 +25,7 @@ MOVING_AT_ONCE = 500
 WAIT_LIMIT_MS = 1000
 """A client that has not moved after this time no longer counts towards MOVING_AT_ONCE."""
 ANSWER_MS = 120_000
-"""How long a client that was asked to move is expected to name its successor."""
+"""How long after a request to move the donor first checks whether any client that it has asked is still here."""
 
 
 class ClientDeparture:
@@ -84,10 +84,12 @@ class ClientDeparture:
         """Whether logins and arriving sessions are refused."""
         return self.addresses is not None
 
-    @property
     def may_have_copies(self) -> bool:
-        """Whether another connection point may buffer notifications for a session of this one."""
-        return bool(self._handovers.pending) or self._clock.now_ms < self._answers_until_ms
+        """Return whether another connection point may buffer notifications for a session of this one."""
+        if 0 < self._answers_until_ms <= self._clock.now_ms:  # restoring many subscriptions can take even longer
+            is_awaited = any(session.was_asked_to_move for session in self._table.sessions.values())
+            self._answers_until_ms = self._clock.now_ms + ANSWER_MS if is_awaited else 0
+        return bool(self._handovers.pending or self._answers_until_ms)
 
     def sibling(self, turn: int) -> int | None:
         """Return the slot of a connection point on this machine that stays while this one leaves, if there is one."""

@@ -5,8 +5,9 @@ from itertools import permutations
 import msgspec
 import pytest
 
-from cluster.config import OutputSettings
+from cluster.config import Config, OutputSettings, Timing
 from cluster.connection_point.machine import HOUSEKEEPING_MS
+from cluster.connection_point.migration.client_departure import ANSWER_MS
 from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,
@@ -249,3 +250,15 @@ def test_a_durable_session_that_ends_has_no_name_any_more() -> None:
     bench.drain()
     bench.feed(Stored(bench.machine.parts.journal.present - 1))
     assert bench.machine.parts.client_names._names == {}
+
+
+def test_a_receiver_may_have_copies_for_as_long_as_a_client_takes_to_move() -> None:
+    edge = Edge(Config(timing=Timing(client_heartbeat_ms=10 * ANSWER_MS)))
+    edge.subscribe(client := edge.login(), 1)
+    edge.feed(Received(COORDINATOR, MoveClients(["host:1"], 1)))
+    departure = edge.machine.parts.client_departure
+    edge.pass_ms(2 * ANSWER_MS)
+    assert departure.may_have_copies()
+    edge.close(client)
+    edge.pass_ms(2 * ANSWER_MS)
+    assert not departure.may_have_copies()
