@@ -24,7 +24,10 @@ from typing import Final
 from cluster.messages import ClientBytes
 
 CLIENT_BYTES: Final = 2048
-"""The bytes that a client passes on in one turn. With few clients, each gets an equal part of the batch instead."""
+"""The bytes that an MQTT client passes on in one turn. With few clients, each gets an equal part of the batch instead.
+
+An SDK client may fill what is left of its line's part.
+"""
 SHORT_REST_BYTES: Final = 512
 """A shorter rest of a packet waits for the next turn if more packets follow, because a read of its own costs more."""
 BURST_US: Final = 10_000_000
@@ -158,12 +161,14 @@ class Backlog:
         The reads get the time `now_us`, because the state machine's clock must not go back by the wait.
         """
         reads, clients, taken, until = self.reads, self._clients, [], self.taken_bytes + size
-        turn_bytes = max(CLIENT_BYTES, size // len(connections))
+        equal_bytes = max(CLIENT_BYTES, size // len(connections))
         self._turn_us = now_us
         for connection in connections:
             data, client = reads.pop(connection).data, clients[connection]
             del client.line.connections[connection]
             client.turn_us = now_us
+            # The rest of a frame follows anyway, so a short turn for each SDK client would multiply the batch.
+            turn_bytes = equal_bytes if client.is_mqtt else max(until - self.taken_bytes, CLIENT_BYTES)
             if len(data) > turn_bytes:
                 data, reads[connection] = data[:turn_bytes], ClientBytes(connection, data[turn_bytes:], now_us)
                 self._join_line(connection, client, now_us)
@@ -202,7 +207,9 @@ class Backlog:
 
     def _charge(self, connection: int, size: int) -> None:
         if (client := self._clients.get(connection)) is not None:
-            client.line.debt += size // LARGE_DISCOUNT if client.is_mqtt else size
+            charged = size // LARGE_DISCOUNT if client.is_mqtt else size
+            client.line.debt += charged
+            self.taken_bytes += charged
 
     def remove(self, connection: int, now_us: int) -> ClientBytes:
         """Return all of a connection's bytes ahead of their turn."""

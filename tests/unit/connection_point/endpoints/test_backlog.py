@@ -112,3 +112,14 @@ def test_a_batch_is_filled_although_a_line_has_fewer_clients_than_its_part():
         backlog.add(ClientBytes(number, bytes(64), storm.now_us), is_mqtt=True)
     taken = [read.connection for read in backlog.take_batch(backlog.reads, 256, BATCH_BYTES, storm.now_us)]
     assert (len(taken), taken[0]) == (256, 1000)
+
+
+@pytest.mark.parametrize("frame_bytes", [7000, 60_000])
+def test_a_batch_of_sdk_frames_exceeds_its_size_by_one_frame_at_most_and_all_count(frame_bytes):
+    storm = Storm()
+    storm.join(range(100), is_mqtt=False, packet_bytes=frame_bytes)
+    for _ in range(20):
+        before = storm.backlog.taken_bytes
+        passed = storm.run(BATCH_US).total()
+        assert passed <= BATCH_BYTES + 2 * frame_bytes
+        assert storm.backlog.taken_bytes - before == passed
