@@ -21,7 +21,7 @@ from cluster.client.streams import SubscriptionGroup
 
 DEVICES_EACH = 20
 """A publisher is a gateway, with the window and the queue of this many devices."""
-CLIENT_FILTERS = 15_000
+CLIENT_FILTERS = 20_000
 """The most filters of one subscriber. Opening them causes no growth while the clients are too few to spread."""
 CALM_S = 3
 """The pause after that, in which the worker's measured load falls again."""
