@@ -149,6 +149,7 @@ class Gathering:
         self._taken_us = 0  # when the backlog was last served without skipping anybody
         self._waiting_bytes = 0  # what has been added to `_waiting` since the last batch
         self._backlog_bytes = TURN_BYTES  # the size of a batch from the backlog
+        self._sized_us = 0  # when that size was last chosen
         self._light_us = SILENT_US  # the silence after which a short read skips the backlog
         self.wait_ms = 0
         """Maximum time that a client's bytes are delayed for batching. 0 disables batching."""
@@ -338,6 +339,7 @@ class Gathering:
         """Dispatch the oldest waiting reads, and schedule the rest for the next loop iterations."""
         self._is_due = True
         scale = self._fit_scale()
+        self._fit_backlog_bytes()
         turn_reads = int(scale * self._turn_reads)
         if self._polled:
             self._polled.poll()
@@ -374,8 +376,7 @@ class Gathering:
         # A client that also subscribes has its acknowledgements among its publications, so it does not wait.
         awaited = backlog.reads.keys() & self.awaited.keys()
         reads = backlog.take(awaited, size // 2, now_us) if awaited else []
-        may_wait = 0 <= now_us - self._taken_us < (BEHIND_PAUSE_US if self.layers.is_behind else BACKLOG_PAUSE_US)
-        if connections := self._next_in_backlog() if may_wait else backlog.reads:
+        if connections := self._next_in_backlog() if self._may_backlog_wait(now_us) else backlog.reads:
             if len(connections) == len(backlog.reads):
                 self._taken_us, self._light_us = now_us, min(max(backlog.wait_us(now_us), SILENT_US), LIGHT_US_MAX)
             reads += backlog.take_batch(connections, count, size, now_us)
@@ -383,6 +384,9 @@ class Gathering:
         self._heard_us |= served
         self.had_turn(served)
         return reads
+
+    def _may_backlog_wait(self, now_us: int) -> bool:
+        return 0 <= now_us - self._taken_us < (BEHIND_PAUSE_US if self.layers.is_behind else BACKLOG_PAUSE_US)
 
     def _next_in_backlog(self) -> Collection[int]:
         """Return the connections that need not wait for deliveries, in the order of their turns."""
@@ -403,9 +407,18 @@ class Gathering:
         if (elapsed_us := now_us - self._rated_from_us) >= RATE_US:
             fitting = min((self.reads - self._rated_reads) * TURN_US // elapsed_us, SATURATED_READS_MAX)
             self._scale, self._rated_reads, self._rated_from_us = max(fitting / TURN_READS, 1), self.reads, now_us
-            self._backlog_bytes = _batch_bytes(self.backlog.taken_bytes / elapsed_us)
-            self.backlog.taken_bytes = 0
         return self._scale if self.pace is Pace.SATURATED and self._turn_reads == TURN_READS else 1
+
+    def _fit_backlog_bytes(self) -> None:
+        """Size the backlog's batches by the rate at which it has been served."""
+        now_us = monotonic_ns() // 1000
+        if (elapsed_us := now_us - self._sized_us) < RATE_US:
+            return
+        # The wait for a batch belongs to its cost. Measured separately, it would look like an empty backlog.
+        if self.backlog.reads and self._may_backlog_wait(time_ns() // 1000) and self.has_undelivered():
+            return
+        self._backlog_bytes = _batch_bytes(self.backlog.taken_bytes / elapsed_us)
+        self._sized_us, self.backlog.taken_bytes = now_us, 0
 
     def _fit_turn(self, count: int, took_us: int) -> None:
         if took_us > self.turn_us:

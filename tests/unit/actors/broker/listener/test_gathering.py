@@ -10,6 +10,7 @@ from actors.broker.listener.gathering import (
     BACKLOG_PAUSE_US,
     BACKLOG_US,
     BEHIND_PAUSE_US,
+    COSTLY_BATCH_US,
     MANY_READS,
     SHARED_PERIOD_US,
     SMALL_BYTES,
@@ -401,3 +402,25 @@ async def test_the_size_of_a_batch_follows_the_cost_of_its_bytes(monkeypatch, us
         await asyncio.sleep(0)
     assert sizes[99] == pytest.approx(expected, rel=0.25)
     process.gathering.backlog.reads.clear()
+
+
+@simulated
+async def test_a_batch_that_the_layers_handle_in_many_parts_makes_the_next_ones_smaller(monkeypatch):
+    """The event loop keeps running between the parts, while nothing is taken from the backlog."""
+    process, loop, sizes = Overloaded(monkeypatch), asyncio.get_running_loop(), []
+    done_s, s_per_byte = loop.time(), 0.025 / 1024
+
+    def dispatch(event):
+        nonlocal done_s
+        sizes.append(sum(len(read.data) for read in event.reads))
+        done_s = loop.time() + s_per_byte * sizes[-1]
+
+    gathering = process.gathering
+    gathering._dispatch, gathering.layers = dispatch, SimpleNamespace(is_behind=True)
+    gathering.has_undelivered = lambda: loop.time() < done_s
+    for clock in "time_ns", "monotonic_ns":
+        monkeypatch.setattr(f"actors.broker.listener.gathering.{clock}", lambda: 1000 * NOW_US + int(1e9 * loop.time()))
+    await asyncio.sleep(3)
+    gathering.backlog.reads.clear()
+    assert sizes[0] == TURN_BYTES
+    assert sizes[1:] == pytest.approx([COSTLY_BATCH_US / 1e6 / s_per_byte] * len(sizes[1:]), abs=CLIENT_BYTES)
