@@ -374,7 +374,8 @@ class Gathering:
         backlog, now_us = self.backlog, time_ns() // 1000
         size = self._backlog_bytes
         # A client that also subscribes has its acknowledgements among its publications, so it does not wait.
-        awaited = backlog.reads.keys() & self.awaited.keys()
+        # One of them can fill their part of the batch, so the one that has waited longest comes first.
+        awaited = sorted(backlog.reads.keys() & self.awaited.keys(), key=lambda one: backlog.reads[one].now_us)
         reads = backlog.take(awaited, size // 2, now_us) if awaited else []
         if connections := self._next_in_backlog() if self._may_backlog_wait(now_us) else backlog.reads:
             if len(connections) == len(backlog.reads):

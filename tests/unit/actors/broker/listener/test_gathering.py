@@ -319,6 +319,20 @@ def later(monkeypatch, elapsed_us):
 
 
 @simulated
+async def test_awaited_sdk_clients_take_turns_although_one_can_fill_their_part(monkeypatch):
+    process = Overloaded(monkeypatch)
+    gathering = process.gathering
+    gathering.awaited, gathering.has_undelivered = dict.fromkeys([101, 102]), lambda: True
+    await asyncio.sleep(0)  # the other clients now wait for deliveries
+    for number in gathering.awaited:
+        gathering.take(ClientBytes(number, bytes(4 * TURN_BYTES), NOW_US), is_mqtt=False)
+    monkeypatch.setattr("actors.broker.listener.gathering.time_ns", count(1000 * (NOW_US + 1), 1000).__next__)
+    await asyncio.sleep(0.01)
+    assert [read.connection for read in process.reads if read.connection > 100][:4] == [101, 102, 101, 102]
+    gathering.backlog.reads.clear()
+
+
+@simulated
 async def test_a_new_burst_goes_before_an_old_storm(monkeypatch):
     process, commands = Overloaded(monkeypatch), b"\x32" + bytes(20 * CLIENT_BYTES)
     process.gathering.take(ClientBytes(100, commands, later(monkeypatch, 2_000_000)))
