@@ -22,9 +22,9 @@ from cluster.client.streams import SubscriptionGroup
 DEVICES_EACH = 20
 """A publisher is a gateway, with the window and the queue of this many devices."""
 CLIENT_FILTERS = 20_000
-"""The most filters of one subscriber. Opening them causes no growth while the clients are too few to spread."""
+"""The most filters of one subscriber. With more subscribers, the cluster could grow while the filters are opened."""
 CALM_S = 3
-"""The pause after that, in which the worker's measured load falls again."""
+"""The pause after opening the filters, in which the worker's measured load falls again."""
 SAMPLES = np.random.default_rng(1).integers(0, HEAVY_VALUES, (1009, len(HEAVY_SENSORS)))
 """The sensors' values, through which each publisher cycles."""
 _SAMPLE_ATTRIBUTES = [dict(zip(HEAVY_SENSORS, row, strict=True)) for row in SAMPLES.tolist()]

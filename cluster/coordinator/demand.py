@@ -11,6 +11,8 @@ least its capacity, because the rest is queued in the devices. Only its duration
     DRAINING            saturation has lasted DRAIN_MS since then      LASTING
     any                 no process has been saturated for CALM_MS      ""
 
+A *spike* is BRIEF or RECURRING saturation that has lasted at least SPIKE_MS, and has then ended.
+
 After a small step of growth, DRAINING lasts only for what is left of LASTING_MS. Workers with few clients each drain
 a backlog without a noticeable wait, so within that time DRAINING also continues while any process is LOADED.
 

@@ -81,14 +81,14 @@ TURN_READS_MIN = 8
 TURN_US = 50_000
 """The time for small reads in one event loop iteration, which limits them where messages are expensive."""
 TURN_BYTES = 32 << 10
-"""Maximum client bytes passed to the state machine per event loop iteration while socket reads are backlogged."""
+"""The bytes of small reads in one batch, if more wait than fit a turn. A batch from the backlog starts at this size."""
 BACKLOG_US, BACKLOG_BYTES_MAX = 10_000, 1 << 20
 """The time in a turn after which publications go to the backlog. Cheap ones leave it in batches of up to this size."""
 COSTLY_BATCH_US = 150_000
 """A batch from the backlog has fewer than TURN_BYTES only if those would take longer than this in all layers.
 
-An alarm waits for one batch on each of its two ways through them. Smaller batches would spend most of the time on their
-fixed costs, and the layers handle a long one in parts anyway.
+An alarm can wait for one batch on each of its two passes through the layers. Smaller batches would spend most of the
+time on their fixed costs, and the layers handle a long one in parts anyway.
 """
 BACKLOG_PAUSE_US = 60_000
 """How long the backlog waits for deliveries at most, because other processes can keep those coming."""
@@ -112,7 +112,10 @@ class Pace(Enum):
 
 
 def _batch_bytes(bytes_per_us: float) -> int:
-    """Return the size of a batch from the backlog, given the rate at which the backlog has just been served."""
+    """Return the size of a batch from the backlog, given the rate at which the backlog has just been served.
+
+    A batch takes half of TURN_US. It takes longer to reach TURN_BYTES, but no longer than COSTLY_BATCH_US.
+    """
     if not bytes_per_us:
         return TURN_BYTES
     fewest = min(TURN_BYTES, max(bytes_per_us * COSTLY_BATCH_US, CLIENT_BYTES))

@@ -68,6 +68,7 @@ class Backlog:
         """The held bytes by connection, with the time since which they wait for their turn, oldest first."""
         self.paused: set[int] = set()
         self.taken_bytes = 0
+        """The bytes of the turns and of the packets that they began, as charged to the lines. The caller resets it."""
         self._bursts, self._sdk, self._mqtt = self._lines = _Line(), _Line(), _Line()
         self._clients: dict[int, _Client] = {}  # those that have waited in this storm
         self._cut: list[int] = []  # the connections whose latest turn has ended within their bytes

@@ -115,7 +115,7 @@ def test_a_batch_is_filled_although_a_line_has_fewer_clients_than_its_part():
 
 
 @pytest.mark.parametrize("frame_bytes", [7000, 60_000])
-def test_a_batch_of_sdk_frames_exceeds_its_size_by_one_frame_at_most_and_all_count(frame_bytes):
+def test_a_batch_of_sdk_frames_exceeds_its_size_by_two_frames_at_most_and_all_count(frame_bytes):
     storm = Storm()
     storm.join(range(100), is_mqtt=False, packet_bytes=frame_bytes)
     for _ in range(20):
