@@ -80,14 +80,17 @@ def summary_of(rows: Sequence[Row], devices: int, recovery_phases: int = 2) -> d
     }
 
 
-def throughput_of(rows: Sequence[Row], capacity: float) -> dict[str, float]:
-    """Return what the cluster has carried while it had a backlog, in multiples of one worker's capacity."""
+def throughput_of(rows: Sequence[Row], capacity: float) -> dict[str, float | None]:
+    """Return what the cluster has carried while it had a backlog, in multiples of one worker's capacity.
+
+    A result is None if the backlog has not lasted long enough, or not with eight workers.
+    """
     acked = [row["acked"] / capacity for row in rows if row["s"] > 0 and has_backlog(row)]
     of_eight = [row["acked"] / capacity for row in rows if row["workers"] == LEAP and has_backlog(row)]
     means = [statistics.mean(acked[end - WINDOW_S : end]) for end in range(WINDOW_S, len(acked) + 1)]
     return {
-        "lowest_throughput": round(min(means, default=0), 2),
-        "throughput_of_eight": round(statistics.median(of_eight or [0]), 2),
+        "lowest_throughput": round(min(means), 2) if means else None,
+        "throughput_of_eight": round(statistics.median(of_eight), 2) if of_eight else None,
     }
 
 
