@@ -36,7 +36,7 @@ import msgspec
 
 from actors.broker.listener import polling
 from actors.broker.listener.client_socket import ClientSocket
-from cluster.connection_point.endpoints.backlog import CLIENT_BYTES, Backlog
+from cluster.connection_point.endpoints.backlog import CLIENT_BYTES, QUIET_US, Backlog
 from cluster.messages import ClientBytes, ClientReads, Event
 from cluster.mqtt.plain_reading import MANY_PUBACKS, PUBACK_BYTES
 from cluster.wire.frames import Compressed, Consumed, Original, Publish, Settle
@@ -421,7 +421,8 @@ class Gathering:
         # The wait for a batch belongs to its cost. Measured separately, it would look like an empty backlog.
         if self.backlog.reads and self._may_backlog_wait(time_ns() // 1000) and self.has_undelivered():
             return
-        self._backlog_bytes = _batch_bytes(self.backlog.taken_bytes / elapsed_us)
+        is_new_storm = elapsed_us > QUIET_US  # the bytes of the last one are no rate
+        self._backlog_bytes = TURN_BYTES if is_new_storm else _batch_bytes(self.backlog.taken_bytes / elapsed_us)
         self._sized_us, self.backlog.taken_bytes = now_us, 0
 
     def _fit_turn(self, count: int, took_us: int) -> None:

@@ -20,7 +20,7 @@ from actors.broker.listener.gathering import (
     Gathering,
     Pace,
 )
-from cluster.connection_point.endpoints.backlog import CLIENT_BYTES
+from cluster.connection_point.endpoints.backlog import CLIENT_BYTES, QUIET_US
 from cluster.messages import ClientBytes, ClientReads
 from cluster.wire.codec import encode_frame
 from cluster.wire.frames import Consumed, Pong
@@ -438,3 +438,12 @@ async def test_a_batch_that_the_layers_handle_in_many_parts_makes_the_next_ones_
     gathering.backlog.reads.clear()
     assert sizes[0] == TURN_BYTES
     assert sizes[1:] == pytest.approx([COSTLY_BATCH_US / 1e6 / s_per_byte] * len(sizes[1:]), abs=CLIENT_BYTES)
+
+
+@simulated
+async def test_an_overload_after_a_quiet_time_begins_with_batches_of_the_usual_size(monkeypatch):
+    process = Overloaded(monkeypatch)
+    process.gathering.backlog.taken_bytes = 1000  # the end of an earlier overload
+    monkeypatch.setattr("actors.broker.listener.gathering.monotonic_ns", lambda: 2000 * QUIET_US)
+    await asyncio.sleep(0)
+    assert sum(len(read.data) for read in process.reads) == TURN_BYTES
