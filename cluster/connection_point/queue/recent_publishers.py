@@ -44,7 +44,7 @@ def _split(digests: bytes) -> list[bytes]:
 class RecentPublishers:
     """The publishers of the current and the previous period."""
 
-    __slots__ = ("_is_growing", "current", "digests", "since_ms")
+    __slots__ = ("current", "digests", "since_ms", "stored")
 
     def __init__(self) -> None:
         self.digests: bytes | None = b""
@@ -52,12 +52,8 @@ class RecentPublishers:
         self.current: bytes | None = b""  # the same for the current period alone
         self.since_ms: int | None = None
         """When the current period started; None until the next tick."""
-        self._is_growing = False  # whether the list is long, and has changed since the last tick
-
-    @property
-    def stored(self) -> bytes | None:
-        """The value of `digests` for the disk."""
-        return None if self._is_growing else self.digests
+        self.stored: bytes | None = b""
+        """The value of `digests` for the disk. It is None from when a long list grows until the next tick."""
 
     def add(self, client_ids: Iterable[str], limit: int) -> bool:
         """Record the publishers of new notifications, and return whether the session must be saved again."""
@@ -74,7 +70,7 @@ class RecentPublishers:
             if self.digests is not None and digest not in self.digests:
                 self.digests += digest
         if self.digests is not before:
-            self._is_growing = len(self.digests or b"") > DIGEST_BYTES * ALWAYS_STORED
+            self.stored = None if len(self.digests or b"") > DIGEST_BYTES * ALWAYS_STORED else self.digests
         return self.stored is not stored_before
 
     def inherit(self, digests: bytes | None) -> None:
@@ -83,15 +79,16 @@ class RecentPublishers:
             self.digests = None
         else:
             self.digests = b"".join(dict.fromkeys(_split(digests + self.digests)))
-        self.since_ms = None
+        self.since_ms, self.stored = None, self.digests
 
     def tick(self, now_ms: int, period_ms: int) -> bool:
         """Expire the oldest publishers after `period_ms`. Return whether a list that is stored as unknown is known."""
-        was_unknown, self._is_growing = self.stored is None, False
+        was_unknown = self.stored is None
         if self.since_ms is None:
             self.since_ms = now_ms
         elif now_ms - self.since_ms > period_ms:
             self.digests, self.current, self.since_ms = self.current, b"", now_ms
+        self.stored = self.digests
         return was_unknown and self.digests is not None
 
 
