@@ -105,7 +105,7 @@ async def until[T](condition: Callable[[], T], what: str) -> T:
         await asyncio.sleep(SCRAPE_S / 2)
 
 
-WAVES = Transitions(wave_bytes=200)  # even a few filters move in several waves
+WAVES = Transitions(wave_bytes=40)  # even a few filters move in several waves
 
 
 async def scale(broker: Broker, **target: Any) -> dict[str, Any]:

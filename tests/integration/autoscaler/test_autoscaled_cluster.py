@@ -57,7 +57,10 @@ async def until_matchers(cluster: Sockets, count: int) -> None:
 
 
 async def newest(cluster: Sockets) -> dict[str, Any]:
-    (entry,) = (await cluster.admin.autoscaler("explain", count=1))["decisions"]
+    """Return the newest decision, once the autoscaler has made its first."""
+    while not (entries := (await cluster.admin.autoscaler("explain", count=1))["decisions"]):
+        await asyncio.sleep(0.02)
+    (entry,) = entries
     return dict(entry)
 
 
