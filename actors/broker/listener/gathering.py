@@ -85,7 +85,7 @@ TURN_BYTES = 32 << 10
 BACKLOG_US, BACKLOG_BYTES_MAX = 10_000, 1 << 20
 """The time in a turn after which publications go to the backlog. Cheap ones leave it in batches of up to this size."""
 COSTLY_BATCH_US = 150_000
-"""A batch from the backlog has fewer than TURN_BYTES only if those would take longer than this in all layers.
+"""A batch from the backlog has fewer than TURN_BYTES only if those would take longer than this in the other layers.
 
 An alarm can wait for one batch on each of its two passes through the layers. Smaller batches would spend most of the
 time on their fixed costs, and the layers handle a long one in parts anyway.
@@ -111,25 +111,29 @@ class Pace(Enum):
     SATURATED = auto()
 
 
-def _batch_bytes(bytes_per_us: float) -> int:
-    """Return the size of a batch from the backlog, given the rate at which the backlog has just been served.
+def _batch_bytes(taken_bytes: int, elapsed_us: int, layers_us: int) -> int:
+    """Return the size of a batch from the backlog, given what the backlog has just passed on in `elapsed_us`.
 
-    A batch takes half of TURN_US. It takes longer to reach TURN_BYTES, but no longer than COSTLY_BATCH_US.
+    A batch takes half of TURN_US. It takes longer to reach TURN_BYTES, but no longer than COSTLY_BATCH_US in the
+    layers, which have needed `layers_us`. The rest of the time does not count for that: a worker that delivers the
+    publications of all others would cut its own batches to one frame, and starve its publishers.
     """
-    if not bytes_per_us:
+    if not taken_bytes:
         return TURN_BYTES
-    fewest = min(TURN_BYTES, max(bytes_per_us * COSTLY_BATCH_US, CLIENT_BYTES))
-    return int(min(max(bytes_per_us * TURN_US / 2, fewest), BACKLOG_BYTES_MAX))
+    fewest = min(TURN_BYTES, max(taken_bytes * COSTLY_BATCH_US // max(layers_us, 1), CLIENT_BYTES))
+    return min(max(taken_bytes * TURN_US // 2 // elapsed_us, fewest), BACKLOG_BYTES_MAX)
 
 
 class Layers(Protocol):
     """The other slices of the connection point's process."""
 
     is_behind: bool
+    total_ns: int
 
 
 class _NoLayers:
     is_behind = False
+    total_ns = 0
 
 
 class Gathering:
@@ -152,7 +156,7 @@ class Gathering:
         self._taken_us = 0  # when the backlog was last served without skipping anybody
         self._waiting_bytes = 0  # what has been added to `_waiting` since the last batch
         self._backlog_bytes = TURN_BYTES  # the size of a batch from the backlog
-        self._sized_us = 0  # when that size was last chosen
+        self._sized_us = self._sized_layers_ns = 0  # the time and `layers.total_ns` when that size was last chosen
         self._light_us = SILENT_US  # the silence after which a short read skips the backlog
         self.wait_ms = 0
         """Maximum time that a client's bytes are delayed for batching. 0 disables batching."""
@@ -421,8 +425,9 @@ class Gathering:
         # The wait for a batch belongs to its cost. Measured separately, it would look like an empty backlog.
         if self.backlog.reads and self._may_backlog_wait(time_ns() // 1000) and self.has_undelivered():
             return
-        is_new_storm = elapsed_us > QUIET_US  # the bytes of the last one are no rate
-        self._backlog_bytes = TURN_BYTES if is_new_storm else _batch_bytes(self.backlog.taken_bytes / elapsed_us)
+        taken_bytes = 0 if elapsed_us > QUIET_US else self.backlog.taken_bytes  # an earlier overload gives no rate
+        layers_ns, self._sized_layers_ns = self.layers.total_ns - self._sized_layers_ns, self.layers.total_ns
+        self._backlog_bytes = _batch_bytes(taken_bytes, elapsed_us, layers_ns // 1000)
         self._sized_us, self.backlog.taken_bytes = now_us, 0
 
     def _fit_turn(self, count: int, took_us: int) -> None:

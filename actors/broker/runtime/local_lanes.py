@@ -38,6 +38,8 @@ class LocalLanes:
         """Callbacks that write an exit point's buffered rows. Its deliveries must not be handed over before that."""
         self.worked_ns = 0
         """When any of the slices last finished its input or its turn, by `perf_counter_ns`."""
+        self.total_ns = 0
+        """The time that `run` has taken so far."""
         self.is_behind = False
         """Whether the slices have more queued than a few turns can handle. Busy publishers then wait."""
         self._left_over_ns: int | None = None  # since when `run` has always left messages over
@@ -80,6 +82,7 @@ class LocalLanes:
             self._is_running = False
         ended_ns = self._ended_ns = perf_counter_ns()
         self._spent_ns += ended_ns - began_ns
+        self.total_ns += ended_ns - began_ns
         self._left_over_ns = (self._left_over_ns or began_ns) if due else None
         self.is_behind = self._left_over_ns is not None and ended_ns - self._left_over_ns > BEHIND_NS
         if due or urgent:

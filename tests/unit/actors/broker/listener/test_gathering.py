@@ -381,7 +381,7 @@ async def test_sdk_publishers_do_not_wait_without_mqtt_clients():
 async def test_busy_publishers_wait_while_the_matcher_is_behind_and_an_alarm_does_not(data, is_mqtt):
     gathering = Gathering((events := []).append, lambda *_: None)
     gathering.take(ClientBytes(2, b"login", 0))
-    gathering.layers = SimpleNamespace(is_behind=True)
+    gathering.layers = SimpleNamespace(is_behind=True, total_ns=0)
     gathering.take(ClientBytes(1, data, NOW_US), is_mqtt=is_mqtt)
     gathering.take(alarm := ClientBytes(2, b"\x32 an alarm", NOW_US))
     assert (events[1:], list(gathering.backlog.reads)) == ([alarm], [1])
@@ -390,7 +390,8 @@ async def test_busy_publishers_wait_while_the_matcher_is_behind_and_an_alarm_doe
 @simulated
 async def test_the_backlog_waits_longer_for_a_costly_batch_but_not_for_ever(monkeypatch):
     process = Overloaded(monkeypatch)
-    process.gathering.has_undelivered, process.gathering.layers = lambda: True, SimpleNamespace(is_behind=True)
+    process.gathering.has_undelivered = lambda: True
+    process.gathering.layers = SimpleNamespace(is_behind=True, total_ns=0)
     for elapsed_us, batches in (0, 1), (BACKLOG_PAUSE_US, 1), (BEHIND_PAUSE_US, 2):
         later(monkeypatch, elapsed_us)
         await asyncio.sleep(0.01)
@@ -405,12 +406,21 @@ async def test_the_backlog_of_a_client_that_leaves_or_is_taken_over_comes_at_onc
     assert (process.bytes_of(99), 99 in process.paused) == (process.sent[99], False)
 
 
-@pytest.mark.parametrize(("us_per_kib", "expected"), [(100, 250 << 10), (2000, TURN_BYTES), (30_000, 5 << 10)])
+@pytest.mark.parametrize(
+    ("us_per_kib", "layers_share", "expected"),
+    [(100, 1, 250 << 10), (2000, 1, TURN_BYTES), (30_000, 1, 5 << 10), (30_000, 0.1, TURN_BYTES)],
+    ids=["cheap", "costly", "very costly", "other workers' deliveries"],
+)
 @simulated
-async def test_the_size_of_a_batch_follows_the_cost_of_its_bytes(monkeypatch, us_per_kib, expected):
+async def test_the_size_of_a_batch_follows_the_cost_of_its_bytes(monkeypatch, us_per_kib, layers_share, expected):
     """Cheap bytes fill half a turn. Costly ones take longer, but not so long that an alarm is late."""
     process, sizes = Overloaded(monkeypatch, size=200 * CLIENT_BYTES), []
-    process.gathering._dispatch = lambda event: sizes.append(sum(len(read.data) for read in event.reads))
+
+    def dispatch(event):
+        sizes.append(sum(len(read.data) for read in event.reads))
+        process.gathering.layers.total_ns += int(1000 * us_per_kib * layers_share * sizes[-1]) >> 10
+
+    process.gathering._dispatch = dispatch
     monkeypatch.setattr("actors.broker.listener.gathering.monotonic_ns", lambda: 1000 * us_per_kib * sum(sizes) >> 10)
     while len(sizes) < 100:
         await asyncio.sleep(0)
@@ -428,9 +438,10 @@ async def test_a_batch_that_the_layers_handle_in_many_parts_makes_the_next_ones_
         nonlocal done_s
         sizes.append(sum(len(read.data) for read in event.reads))
         done_s = loop.time() + s_per_byte * sizes[-1]
+        gathering.layers.total_ns += round(1e9 * s_per_byte * sizes[-1])
 
     gathering = process.gathering
-    gathering._dispatch, gathering.layers = dispatch, SimpleNamespace(is_behind=True)
+    gathering._dispatch, gathering.layers = dispatch, SimpleNamespace(is_behind=True, total_ns=0)
     gathering.has_undelivered = lambda: loop.time() < done_s
     for clock in "time_ns", "monotonic_ns":
         monkeypatch.setattr(f"actors.broker.listener.gathering.{clock}", lambda: 1000 * NOW_US + int(1e9 * loop.time()))
