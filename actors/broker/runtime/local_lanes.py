@@ -16,9 +16,13 @@ from time import perf_counter_ns
 from actors.broker.runtime.transport import Identity
 from cluster.messages import Event, Peer
 
-RUN_NS = 10_000_000
-"""How long messages are handed over in one iteration of the event loop (a turn), by all calls of `run` together."""
-BEHIND_NS = 50_000_000
+RUN_NS = 50_000_000
+"""How long messages are handed over in one iteration of the event loop (a turn), by all calls of `run` together.
+
+An ordinary batch passes all layers within this time. With less, it would take several turns, and the reads and
+deliveries between them would form small batches of their own.
+"""
+BEHIND_NS = 100_000_000
 """The slices are behind once messages have been left over at the end of every turn for this long."""
 
 

@@ -124,7 +124,7 @@ async def test_an_incarnation_in_another_process_replaces_a_neighbour():
         assert not received(old)
 
 
-@pytest.mark.parametrize(("cost_ms", "expected"), [(100, 1), (3, 4)])
+@pytest.mark.parametrize(("cost_ms", "expected"), [(100, 1), (15, 4)])
 @conversation
 async def test_all_calls_in_one_turn_share_its_budget(monkeypatch, cost_ms, expected):
     """Each tick, commit and read calls `run`, and may bring a message."""
@@ -145,7 +145,7 @@ async def test_all_calls_in_one_turn_share_its_budget(monkeypatch, cost_ms, expe
 async def test_the_slices_are_behind_while_messages_are_left_over_turn_after_turn(monkeypatch):
     async with actors(*PAIR, handover=(handover := LocalLanes())) as (sender, receiver):
         await sender.connect(receiver)
-        monkeypatch.setattr(local_lanes, "perf_counter_ns", lambda: 20_000_000 * (1 + len(received(receiver))))
+        monkeypatch.setattr(local_lanes, "perf_counter_ns", lambda: 51_000_000 * (1 + len(received(receiver))))
         for number in range(5):
             sender.shell.lanes.send(receiver.peer, Delivered([number]))
         seen = []
@@ -153,4 +153,4 @@ async def test_the_slices_are_behind_while_messages_are_left_over_turn_after_tur
             handover.begin_turn()
             handover.run()
             seen.append(handover.is_behind)
-        assert seen == [False, False, True, True, False]
+        assert seen == [False, True, True, True, False]
