@@ -41,15 +41,17 @@ from cluster.index.kernel.structures import (
     TRUE,
     UPPER,
 )
+from cluster.index.selectivity import Selectivity
 
 _ARGUMENTS = {TRUE: 0, RANGE: 2, KINDS: 0, EXACT: 2, NOT_IN: 1, NOT_STRING: 0, NEAR: 3}
 
 
 class Mapped(Protocol):
-    """What the check needs from an index: its memory, its computations and its number of subscriptions."""
+    """What the check needs from an index: its memory, computations, statistics and number of subscriptions."""
 
     _map: mmap.mmap
     _computations: Computations
+    _selectivity: Selectivity
 
     def __len__(self) -> int: ...
 

@@ -16,7 +16,8 @@ class Worker(Control):
     def __init__(self):
         super().__init__(Config(processes=ProcessSettings(placement="shared")), can_share=True)
         self.totals = Counter()
-        self.serve().work(0, seconds=2)
+        self.serve()
+        self.work(0, seconds=2)
 
     def work(self, busy, *, seconds, publications=5000, do_publishers_wait=False, events=0):
         """Return the state of saturation after each of these seconds."""
