@@ -35,7 +35,7 @@ from cluster.metrics.load import BRIEF, DRAINING, LASTING, LOADED, RECURRING, Wo
 LASTING_MS, DRAIN_MS, CALM_MS, RECUR_MS = 12_000, 45_000, 3000, 60_000
 """A worker needs LASTING_MS to clear the backlog of four seconds at three times its capacity."""
 SPIKE_MS = 2000
-"""Shorter saturation is no spike. One full report, as after a few logins, must not cause a small step before a leap."""
+"""Shorter saturation is no spike, and neither is that of logins. It would cause a small step before the next leap."""
 UPDATE_MS = 200
 LOGIN_WEIGHT = 0.25
 """Time that is spent on logins counts for this much, because a reconnect storm ends by itself."""
@@ -71,6 +71,7 @@ class Demand:
         Small batches can hide that messages are expensive. The cluster would then shrink too far, again and again.
         """
         self._left_ms = 0.0  # of saturation, until it is LASTING
+        self._spike_ms = 0  # how long publications, and not logins, have caused the present saturation
         self._updated_ms = self._saturated_ms = shared.now_ms  # the latest update, and the latest with saturation
         self._size = 0  # the number of connection points at the latest update
         self._drains_until_ms = 0  # until when a LOADED process prolongs DRAINING
@@ -174,16 +175,17 @@ class Demand:
             self._drains_until_ms = now_ms + round(self._left_ms)
         elif weight and not self.saturation:
             self.saturation = RECURRING if now_ms < self._recurs_until_ms else BRIEF
-            self._left_ms, self._saturated_ms = LASTING_MS, now_ms
+            self._left_ms, self._spike_ms, self._saturated_ms = LASTING_MS, 0, now_ms
         elif weight:
             # The time since the last saturation counts too, because a stall leaves some idle time in a report.
-            self._left_ms -= weight * max(now_ms - self._saturated_ms, 0)
+            self._left_ms -= weight * (elapsed_ms := max(now_ms - self._saturated_ms, 0))
+            self._spike_ms += elapsed_ms if weight > LOGIN_WEIGHT else 0
             self._saturated_ms = max(self._saturated_ms, now_ms)
             self.saturation = LASTING if self._left_ms <= 0 else self.saturation
         elif self.saturation == DRAINING and now_ms < self._drains_until_ms and is_loaded:
             self._saturated_ms = max(self._saturated_ms, now_ms)
         elif now_ms - self._saturated_ms >= CALM_MS:
-            if self.saturation in (BRIEF, RECURRING) and LASTING_MS - self._left_ms >= SPIKE_MS:
+            if self.saturation in (BRIEF, RECURRING) and self._spike_ms >= SPIKE_MS:
                 self._recurs_until_ms = now_ms + RECUR_MS
             self.saturation = ""
 

@@ -19,12 +19,12 @@ class Worker(Control):
         self.serve()
         self.work(0, seconds=2)
 
-    def work(self, busy, *, seconds, publications=5000, do_publishers_wait=False, events=0):
+    def work(self, busy, *, seconds, publications=5000, do_publishers_wait=False, events=0, logins=0):
         """Return the state of saturation after each of these seconds."""
         self.gauges = {CP: {"slowed_ms:elsewhere": 1000}} if do_publishers_wait else {}
         states = []
         for _ in range(seconds):
-            self.totals.update(useful_us=round(1e6 * busy), accepted=publications, events=events)
+            self.totals.update(useful_us=round(1e6 * busy), accepted=publications, events=events, logins_accepted=logins)
             self.say(CP, Report(self.now_ms, dict(self.totals), {}, [], None))
             self.pass_ms(1000)
             states.append(self.machine.status()["load"]["saturation"])
@@ -55,6 +55,13 @@ def test_only_a_spike_and_not_a_single_full_report_makes_the_next_saturation_rec
     worker.work(1, seconds=seconds)
     assert worker.work(0.2, seconds=5)[-1] is None
     assert worker.work(1, seconds=1) == [expected]
+
+
+def test_a_storm_of_logins_is_no_spike_that_the_next_saturation_would_repeat():
+    worker = Worker()
+    assert worker.work(1, seconds=20, publications=100, logins=100)[-1] == "brief"
+    assert worker.work(0.2, seconds=5)[-1] is None
+    assert worker.work(1, seconds=1) == ["brief"]
 
 
 def test_small_batches_that_leave_no_idle_time_are_no_saturation():
