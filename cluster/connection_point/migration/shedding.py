@@ -274,11 +274,7 @@ def _sample(session: Session, now_ms: int) -> tuple[float, float]:
     traffic.load_sample = now_ms, messages, traffic.rule_inputs
     seconds = (now_ms - then_ms or 1) / 1000
     per_s = (messages - messages_then) / seconds
-    unbatched_per_s = per_s
-    if not session.publications.is_mqtt:
-        # A client with many subscriptions stays, and must not displace publishers for a few notifications. Their
-        # messages are matched against all those filters, and so cost much more than this estimate.
-        unbatched_per_s = 0 if _has_many_subscriptions(session) else min(per_s, UNBATCHED_PER_S)
+    unbatched_per_s = per_s if session.publications.is_mqtt else min(per_s, UNBATCHED_PER_S)
     rule_load = READING_US * (traffic.rule_inputs - inputs_then) / seconds
     load = MESSAGE_US * unbatched_per_s + BATCHED_US * (per_s - unbatched_per_s) + rule_load
     # For Poisson arrivals, the variance of a count equals the count. Each message adds MESSAGE_US / seconds of load.

@@ -609,13 +609,26 @@ def test_each_of_eight_workers_gets_its_part_of_each_kind(count, per_s, disrupti
     model, rng = Model(1), random.Random(1)
     publishers = model.add(count, per_s / count, disruption=disruption, is_mqtt=is_mqtt)
     subscribers = model.add_subscribers(16, per_s / 16, disruption=RESUMES)
-    staying = {*model.add(20, 0.1, disruption=RESUMES), *add_filter_clients(model, per_s / 16)}
+    staying = {*model.add(20, 0.1, disruption=RESUMES), *add_filter_clients(model, 10)}
     model.rates = [rate * rng.uniform(0.9, 1.1) for rate in model.rates]
     model.command("scale", connection_points=8)
     model.run(18)
     assert model.counts_of(subscribers) == 8 * [2]
     assert fewest <= min(model.counts_of(publishers)) <= max(model.counts_of(publishers)) <= most
     assert staying.isdisjoint(model.moved)
+
+
+@pytest.mark.usefixtures("_watched")
+def test_a_donor_that_keeps_busy_clients_with_many_subscriptions_keeps_fewer_others():
+    model = Model(1)
+    gateways = model.add(100, 14, is_mqtt=False)
+    model.add_subscribers(16, 88, disruption=RESUMES)
+    staying = add_filter_clients(model, 90)
+    model.command("scale", connection_points=8)
+    model.run(18)
+    assert set(staying).isdisjoint(model.moved)
+    kept, *given = model.counts_of(gateways)
+    assert kept < 0.75 * max(given)
 
 
 @pytest.mark.usefixtures("_watched")
