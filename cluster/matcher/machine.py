@@ -280,7 +280,9 @@ class Matcher:
 
     def _step(self, now_us: int, previous_us: int) -> None:
         """Do one step of background work. What a view change waits for comes first."""
-        transfer, budget_us = self._transfer, self._pace.budget_us(now_us, previous_us)
+        transfer = self._transfer
+        is_filling = transfer is not None and self._view is not None and self._slot not in self._view.matchers
+        budget_us = self._pace.budget_us(now_us, previous_us, is_filling=is_filling)
         if transfer is None:
             self._sweep(budget_us)
         elif self._leftovers.urgent:  # Ready waits for both

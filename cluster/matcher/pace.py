@@ -16,6 +16,8 @@ from cluster.messages import Again, Peer
 
 STEP_US = 1000
 """The CPU time for one step, in microseconds, chosen so that a publication waits at most 2 ms."""
+FILLING_STEPS = 4
+"""A new matcher, for which no publication waits, does this many steps at once. Each wake-up has a fixed cost."""
 URGENT_STEP_US = 20_000
 """The CPU time for one step of urgent work. It is about as long as a saturated process spends on other work between."""
 LATE_US = 15_000
@@ -33,7 +35,7 @@ class BackgroundPace:
         self._paused_us = 0  # when the last step began if it has left work to do, or else 0
         self._budget_us = STEP_US  # of the last step
 
-    def budget_us(self, now_us: int, previous_us: int) -> int:
+    def budget_us(self, now_us: int, previous_us: int, *, is_filling: bool = False) -> int:
         """Return the estimated CPU time for a step that begins now. `previous_us` is what the previous step took."""
         paused_us, self._paused_us = self._paused_us, 0
         if not paused_us:  # the work begins, and the measurement is of earlier work
@@ -42,7 +44,8 @@ class BackgroundPace:
         longest_us = max(int(URGENT_STEP_US / slowness), 1)
         # The previous step and its equally long pause are no delay, or else each long step would cause a longer one.
         late_us = max(now_us - paused_us - 2 * previous_us - LATE_US, 0)
-        self._budget_us = longest_us if self.is_urgent else min(STEP_US + int(LATE_SHARE * late_us), longest_us)
+        usual_us = STEP_US * (FILLING_STEPS if is_filling else 1) + int(LATE_SHARE * late_us)
+        self._budget_us = longest_us if self.is_urgent else min(usual_us, longest_us)
         return self._budget_us
 
     def pause(self, now_us: int, receivers: tuple[Peer, ...]) -> Again:

@@ -137,7 +137,7 @@ class Graph:
         self._drains: dict[int, list[Move]] = {}  # cached by the id of the roles' state
         self.story: list[str] | None = None  # step descriptions; None unless recording
         self._patches = [
-            patch.multiple(pace, STEP_US=1),  # one subscription per step
+            patch.multiple(pace, STEP_US=1, FILLING_STEPS=1),  # one subscription per step
             patch.multiple(matcher, Index=Scan, SubscriptionTable=SmallTable),
             patch.multiple(
                 assembly, SliceMember=self._role, Coordinator=self._coordinator, make_machine=lambda *_: None

@@ -210,7 +210,7 @@ class World:
         with (
             # Moving a run's few subscriptions takes several steps and chunks.
             patch.multiple(transfer, CHUNK_US=2 * transfer.SEND_US),
-            patch.multiple(pace, STEP_US=transfer.TAKE_US + 1, URGENT_STEP_US=2 * transfer.TAKE_US),
+            patch.multiple(pace, STEP_US=transfer.TAKE_US + 1, URGENT_STEP_US=2 * transfer.TAKE_US, FILLING_STEPS=1),
             patch.object(Matcher, "_sweep", seldom),
             self.listeners.logs.noted(),
             # Small limits split each reply into several chunks, and each chunk across several turns.

@@ -333,6 +333,11 @@ def test_a_saturated_cluster_copies_in_long_steps_with_brief_pauses(monkeypatch,
     assert again == Again(rest=True, is_urgent=is_urgent, receivers=(M1,))
 
 
+def test_a_new_matcher_takes_longer_steps_than_one_that_publications_wait_for() -> None:
+    budgets = [pace.BackgroundPace().budget_us(1, 0, is_filling=one) for one in (False, True)]
+    assert budgets == [pace.STEP_US, pace.FILLING_STEPS * pace.STEP_US]
+
+
 def test_a_recovery_ends_the_urgency(monkeypatch) -> None:
     monkeypatch.setattr(pace, "STEP_US", 1)
     bench = copying(is_urgent=True)
