@@ -24,7 +24,9 @@ class Worker(Control):
         self.gauges = {CP: {"slowed_ms:elsewhere": 1000}} if do_publishers_wait else {}
         states = []
         for _ in range(seconds):
-            self.totals.update(useful_us=round(1e6 * busy), accepted=publications, events=events, logins_accepted=logins)
+            self.totals.update(
+                useful_us=round(1e6 * busy), accepted=publications, events=events, logins_accepted=logins
+            )
             self.say(CP, Report(self.now_ms, dict(self.totals), {}, [], None))
             self.pass_ms(1000)
             states.append(self.machine.status()["load"]["saturation"])
