@@ -50,6 +50,7 @@ from cluster.connection_point.mqtt.births import Births
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.mqtt.payload_rules import payload_reader
+from cluster.connection_point.mqtt.will_copies import WillCopies
 from cluster.connection_point.mqtt.will_holds import WillHolds
 from cluster.connection_point.mqtt.will_watch import WillWatch
 from cluster.connection_point.mqtt.wills import Wills
@@ -269,6 +270,7 @@ class Parts:
         board = self.notice_board = NoticeBoard(incarnation, membership, channel)
         self.will_watch = WillWatch(clock, membership, order, board, counters, RefusalLog(clock, out))
         channel.on_restart.append(self.will_watch.remove_all)
+        self.will_copies = WillCopies(clock, out)
         wills = self.wills = Wills(
             clock=clock,
             out=out,
@@ -278,6 +280,7 @@ class Parts:
             board=board,
             watch=self.will_watch,
             holds=WillHolds(clock, config.mqtt.will_hold_s),
+            copies=self.will_copies,
             publishers=self.detached_publishers,
             finished=finished,
             counters=counters,

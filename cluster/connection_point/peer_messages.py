@@ -68,6 +68,7 @@ from cluster.messages import (
     Relay,
     Relayed,
     Reload,
+    RestoreWill,
     Resume,
     Retire,
     RetireDevice,
@@ -81,6 +82,7 @@ from cluster.messages import (
     TraceClient,
     TransferSession,
     Users,
+    WillCopied,
 )
 from cluster.messages.conditions import DividePart
 from cluster.messages.groups import EndPartition, MovePartitions, ToMember
@@ -225,6 +227,10 @@ class PeerMessages:
                 parts.login_order.observe(login_us)
             case TakeoverBarrier():
                 parts.takeovers.received(message)
+            case WillCopied(will_id):
+                parts.will_copies.confirmed(will_id)
+            case RestoreWill():
+                parts.wills.restore_copy(message)
             case Install() | Prepare() | Commit() | Abort() | Retire() | EpochEnd() | Recover() | Rebuild() | Resume():
                 self._change_view(peer, message)
             case MoveClients() | AdmitPublishers() | Serve() | DisconnectClients():

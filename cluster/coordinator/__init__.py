@@ -18,6 +18,7 @@
     roster             starts and stops processes
     sessions           tracks where each client is logged in and where its durable session is stored
     logins             handles the connection points' session messages
+    unstored_wills     keeps copies of the wills that connection points cannot store
     operations         the history of scaling operations
     waves              limits the key groups that one view change moves
     newcomers          starts the slices for a future view

@@ -83,6 +83,9 @@ class ProcessArrivals:
         if shared.recovery is not None and peer in shared.recovery.retries:
             shared.out.append(Stop(peer, join.incarnation))  # its start timed out, and a retry is scheduled
             return
+        if record.join is None:
+            is_replacement = shared.recovery is not None and peer in shared.recovery.replaced
+            shared.out += shared.unstored_wills.joined(peer, is_replacement=is_replacement)
         record.join = join
         record.heard_ms = shared.now_ms
         record.connected, record.is_starting = True, False

@@ -8,6 +8,7 @@ from cluster.coordinator.sessions import SessionRegistry
 from cluster.coordinator.stored_state import Operation, StoredState, encode_operation, encode_state
 from cluster.coordinator.target import Worker
 from cluster.coordinator.transition import Transition
+from cluster.coordinator.unstored_wills import UnstoredWills
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, Instruction, Peer, Persist
 from cluster.metrics.observed import Ledger
 from cluster.users.verified import VerifiedPasswords
@@ -35,6 +36,7 @@ class SharedState:
         self.state = State.GATHERING if self.view is None else State.RESUMING
         self.records: dict[Peer, SliceRecord] = {}
         self.sessions = SessionRegistry()
+        self.unstored_wills = UnstoredWills()
         self.transition: Transition | None = None
         self.recovery: Recovery | None = None
         self.ledger = Ledger()

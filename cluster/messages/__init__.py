@@ -19,6 +19,7 @@
     recovery        replacing failed processes
     rebalancing     evening out the load of the connection points
     sessions        where each client is logged in, and where its durable session is stored
+    wills           the coordinator's copies of wills that are not stored yet
     attributes      the attribute names and types of recent publications
     operators       operator requests and replies
     documents       the keys of the JSON in those replies; import these from their module
@@ -357,6 +358,11 @@ from cluster.messages.users import PasswordsVerified as PasswordsVerified
 from cluster.messages.users import Users as Users
 from cluster.messages.users import UsersInForce as UsersInForce
 from cluster.messages.users import UsersMessage
+from cluster.messages.wills import CopyWill as CopyWill
+from cluster.messages.wills import DeleteWillCopy as DeleteWillCopy
+from cluster.messages.wills import RestoreWill as RestoreWill
+from cluster.messages.wills import WillCopied as WillCopied
+from cluster.messages.wills import WillMessage
 
 AnyMessage = (
     PublicationMessage
@@ -366,6 +372,7 @@ AnyMessage = (
     | GroupMessage
     | ReportMessage
     | SessionMessage
+    | WillMessage
     | OperatorMessage
     | TransitionMessage
     | RecoveryMessage

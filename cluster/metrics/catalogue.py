@@ -477,6 +477,7 @@ STATE = (
     _counter("clients_disconnected_to_move", CONNECTION_POINT, "MQTT clients that had to reconnect for a move."),
     _counter("wills_outdated", CONNECTION_POINT, "Wills dropped because the client had already logged in again."),
     _counter("wills_matched", CONNECTION_POINT, "Held wills dropped because another client id had a matching will."),
+    _counter("wills_unprotected", CONNECTION_POINT, "Wills admitted during a storage outage without a confirmed copy."),
     _gauge("held_wills", CONNECTION_POINT, "Wills of clean sessions that wait for their client's return."),
     _gauge("forwarded_clients", CONNECTION_POINT, "Clients connected here whose session is at another slice."),
     _gauge("durable_sessions", CONNECTION_POINT, "Durable sessions, connected or not."),

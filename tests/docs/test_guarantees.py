@@ -20,10 +20,7 @@ SHOWN_BY = {
         (CASES, "each_subscribe_brings_the_retained_messages_again"),
         ("unit/mqtt/test_moving_a_fleet", "a_slow_clean_subscriber_gets_its_queue_before_it_must_reconnect"),
         ("unit/mqtt/test_restarts", "a_will_that_is_dropped_for_another_client_id_is_counted_and_logged"),
-        (
-            "unit/mqtt/test_stored_wills",
-            "a_crash_loses_a_will_that_a_full_disk_kept_from_being_stored_as_the_log_has_warned",
-        ),
+        ("unit/mqtt/test_unstored_wills", "the_will_is_lost_if_the_coordinator_fails_too"),
         (SDK_CASES, "a_rule_loses_its_state_with_an_ordinary_session"),
     ],
     "A queue is full": [

@@ -8,11 +8,12 @@
 
 A will is on disk before its CONNACK, and until it has ENDED. A persistent session stores its will (`MqttState`) until
 that is DUE. Any other will is a note (`notes.py`). The exception is a clean session that logs in while the disk is full
-or the store is unreachable: it is admitted with a warning, and its note follows. A restart finds a will DUE or HELD.
+or the store is unreachable: the coordinator has a copy until its note is written (`will_copies.py`). A restart finds a
+will DUE or HELD.
 
 A will has one publication id, at every connection point and on every attempt, so subscribers get it once.
 
-**A move** (`migration/handover.py`) always leaves the will on at least one disk:
+**A move** (`migration/handover.py`) always leaves the will on at least one disk, or else with the coordinator:
 
     moment                         clean session: donor    receiver     persistent session: donor    receiver
     ----------------------------   --------------------    ---------    -------------------------    ---------------

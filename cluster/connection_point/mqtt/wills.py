@@ -17,6 +17,7 @@ from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.journal import Journal, Recovered
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.mqtt.will import State, Will
+from cluster.connection_point.mqtt.will_copies import WillCopies
 from cluster.connection_point.mqtt.will_holds import WillHolds
 from cluster.connection_point.mqtt.will_watch import WillWatch
 from cluster.connection_point.notes import WillNote, remove_note, save_note, stored_notes
@@ -25,7 +26,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters, decrement
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Connection, Session
-from cluster.messages import Log
+from cluster.messages import Log, RestoreWill
 from cluster.messages.handover import Ending
 from cluster.messages.sessions import LoginNotice
 from cluster.mqtt.publishing import digest_of_will
@@ -54,6 +55,7 @@ class Wills:
         board: NoticeBoard,
         watch: WillWatch,
         holds: WillHolds,
+        copies: WillCopies,
         publishers: DetachedPublishers,
         finished: FinishedPublishers,
         counters: Counters,
@@ -67,6 +69,7 @@ class Wills:
         self._board = board
         self._watch = watch
         self.holds = holds
+        self._copies = copies
         self._publishers = publishers
         self._finished = finished
         self._counters = counters
@@ -118,17 +121,30 @@ class Wills:
             then()
             return
 
-        def admit() -> None:
-            if will.state is State.CONNECTING and not self._is_stored(will):
-                reason = "a crash would lose it until the disk or the store takes writes again"
+        def copy_if_unstored() -> None:
+            if self._is_unstored(will):
+                self._copy(will)
+                self._copies.after_confirmation(will, admit)
+            else:
+                then()
+
+        def admit(has_copy: bool) -> None:
+            if self._is_unstored(will):
+                self._counters["wills_unprotected"] += not has_copy
+                risk = "the coordinator keeps a copy" if has_copy else "no copy is confirmed, so a crash may lose it"
+                reason = f"{risk} until the disk or the store takes writes again"
                 self._log.write_about("will not stored yet", will.client_id, "", reason)
             then()
 
-        if self._journal.waits_for and not will.is_in_session:  # devices that keep reconnecting would fill the journal
+        if will.is_in_session:
+            self._write(will)
+            self._journal.then(then)
+            return
+        if self._journal.waits_for:  # devices that keep reconnecting would fill the journal
             self._unwritten[will] = None
         else:
             self._write(will)
-        (self._journal.then if will.is_in_session else self._after_write_or_outage)(admit)
+        self._after_write_or_outage(copy_if_unstored)
 
     def delays(self, session: Session, retry: Action) -> bool:
         """Return whether a CONNACK must wait for an older will, and if so call `retry` after that wait."""
@@ -286,6 +302,7 @@ class Wills:
         self._connected(self._add(will))
         self._write(will)
         self._journal.then(then)
+        self._after_write_or_outage(partial(self._copy, will))  # in a long outage, `claims` ends the donor's copy
 
     def take_over(self, session: Session) -> None:
         """Take the will that a persistent session has brought from its donor, or from disk."""
@@ -340,12 +357,28 @@ class Wills:
             self._order.observe(note.login_us)
             will = self._add(Will(client_id, note, State.HELD, batch=0, may_have_copy=note.is_held))
             if note.is_held:
-                # No login before the previous process last recorded that it ran is a return.
-                will.notice = self._describe(will, max(self._order.floor_us, recovered.listening_us))
-                self.holds.has_restored = True
-                self._hold_note(will)
+                self._hold_restored(will)
             else:
                 self._make_due(will)
+
+    def restore_copy(self, copy: RestoreWill) -> None:
+        """Hold and store a will of which the previous process has left a copy at the coordinator."""
+        client_id, note = copy.will[0], decode(copy.note, type=WillNote)
+        if any(will.id == copy.will for will in self.by_client_id.get(client_id, ())):  # stored just before the crash
+            self._copies.delete(copy.will)
+            return
+        self._order.observe(note.login_us)
+        self.holds.away_since_us = max(self.holds.away_since_us, note.login_us)  # no heartbeat was stored meanwhile
+        will = self._add(Will(client_id, note, State.HELD, may_have_copy=True))
+        self._write(will)
+        self._copy(will)
+        self._hold_restored(will)
+
+    def _hold_restored(self, will: Will) -> None:
+        # No login before the previous process is last known to have run is a return.
+        will.notice = self._describe(will, max(self._order.floor_us, self.holds.away_since_us))
+        self.holds.has_restored = True
+        self._hold_note(will)
 
     def serve(self, sessions: Iterable[Session]) -> None:
         """Start publishing wills, now that their permissions can be checked and their receivers are ready."""
@@ -465,6 +498,16 @@ class Wills:
     def _is_stored(self, will: Will) -> bool:
         return will.batch is not None and self._journal.has(will.batch)
 
+    def _is_unstored(self, will: Will) -> bool:
+        return will.state is not State.ENDED and not self._is_stored(will)
+
+    def _copy(self, will: Will) -> None:
+        """Have the coordinator keep a copy of a note for as long as it is unstored."""
+        if self._is_unstored(will):
+            self._copies.add(will)
+            if will.batch is not None:  # else `journal_changed` writes the note, and calls this again
+                self._journal.when(will.batch, partial(self._copies.remove, will))
+
     def _write_session(self, session: Session) -> None:
         """Store a persistent session's newest will. A pending login's will replaces the older one on disk."""
         durable, pending = session.as_durable, self._of(session, is_connecting=True)
@@ -506,6 +549,7 @@ class Wills:
             del self.by_client_id[will.client_id]
         for waiting in self.held, self.due, self._unwritten:
             waiting.pop(will, None)
+        self._copies.remove(will)
         if will.batch is not None and will.session is not None and will.is_in_session:
             pending = self._of(will.session, is_connecting=True)
             if pending is None or pending.batch is None:  # else `store` has replaced it
@@ -527,7 +571,9 @@ class Wills:
         """Continue what has waited for a batch, or for the start or end of an outage."""
         journal, waiting = self._journal, self._after_writes
         while self._unwritten and not journal.waits_for:
-            self._write(self._unwritten.popitem()[0])
+            will, _ = self._unwritten.popitem()
+            self._write(will)
+            self._copy(will)
         while waiting and (journal.waits_for or journal.has(waiting[0][0])):
             waiting.popleft()[1]()
 

@@ -33,7 +33,7 @@ def new_counters() -> Counters:
             *("past_read", "past_fallbacks", "past_gaps"),
             *DELETED_FOR.values(),
             "folded_divided",
-            *("clients_moved", "clients_disconnected_to_move", "wills_outdated", "wills_matched"),
+            *("clients_moved", "clients_disconnected_to_move", "wills_outdated", "wills_matched", "wills_unprotected"),
             "mqtt_messages",
             *("folded", "told", "told_late", "fold_restarts", "rule_skipped", *SKIPPED_FOR.values()),
         ),

@@ -41,6 +41,8 @@ PASSES: Final[frozenset[type]] = frozenset({
     # These are about connections, which are not stored, and the logins of ordinary sessions need them.
     messages.SessionOpened, messages.SessionClosed, messages.ClientBegan, messages.TakeoverBarrier, messages.Referred,
     messages.LatestLogin, messages.PasswordsVerified, messages.ClientsClosed, messages.SyncClock,
+    # These stand in for the disk while it takes no writes.
+    messages.CopyWill, messages.DeleteWillCopy,
     # Queries, their answers, and requests that do not depend on a session's stored state.
     messages.Explained, messages.AskSeen, messages.ConditionRequest, messages.Reloaded, frames.FitChecked,
     frames.SourcesListed,

@@ -121,6 +121,8 @@ def _take_without_keys(old, service, sender, request, **named):
 def _write_only_sessions(old, wills, will):
     if will.is_in_session:
         old(wills, will)
+    else:
+        will.batch = wills._journal.present  # it must count as stored, or the coordinator would get a copy
 
 
 def _end_as_socket_leaves(old, wills, *given):

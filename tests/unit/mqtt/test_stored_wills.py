@@ -83,7 +83,7 @@ def test_clean_sessions_log_in_while_the_disk_is_full_and_their_wills_are_stored
     assert wills_after_a_crash(broker) == [b"early", b"late"]
 
 
-def test_a_crash_loses_a_will_that_a_full_disk_kept_from_being_stored_as_the_log_has_warned():
+def test_a_will_that_a_full_disk_keeps_from_being_stored_is_logged_and_survives_a_crash():
     broker, instructions = watched(), []
     broker.login("early", will=will(b"early"))
     broker.fill_disk()
@@ -92,7 +92,7 @@ def test_a_crash_loses_a_will_that_a_full_disk_kept_from_being_stored_as_the_log
     (warning,) = (one.text for one in instructions if isinstance(one, Log) and "will not stored yet" in one.text)
     assert "client 'late'" in warning
     del broker.assembly.unsynced  # the next process finds space
-    assert wills_after_a_crash(broker) == [b"early"]
+    assert wills_after_a_crash(broker) == [b"early", b"late"]
 
 
 def test_a_persistent_login_waits_for_its_will_although_the_disk_fills_meanwhile():
