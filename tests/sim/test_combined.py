@@ -44,6 +44,7 @@ KNOWN = {
     "last-credit-unused": (2, "liveness", "users,rates,wills,devices,cut"),
     "deadline-runs-while-paused": (1, "liveness", "users,flood"),
     "will-known-by-topic": (17, "presence", "presence,moves"),
+    "will-not-copied": (4, "liveness", "fleet,full-disk,crash,clean-start"),
     "will-not-held": (1, "will", "fleet,moves"),
     "login-timed-when-read": (8, "takeover", "presence,suspended-worker"),
     "last-report-wins": (28, "takeover", "presence,suspended-worker"),
@@ -92,10 +93,11 @@ RARE = (
     "lost-source-forgotten",
 )
 """Few seeds catch these, and seeds with conditions are slow, so the search is long whenever the schedules change."""
+ONCE_FAILED = (46125127, 87201021, 87201422, 88100494, 90100439, 90109463, 459892483, 662865326)
 
 
 @pytest.mark.full(after=7)
-@pytest.mark.parametrize("seed", [*range(120), 46125127, 87201021, 87201422, 88100494, 90100439, 459892483, 662865326])
+@pytest.mark.parametrize("seed", [*range(120), *ONCE_FAILED])
 def test_safety_and_liveness_hold(seed):
     assert play(seed).failure is None, f"python -m tests.sim.combined --replay {seed}"
 

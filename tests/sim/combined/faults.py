@@ -23,6 +23,7 @@ from cluster.messages import (
     Resume,
 )
 from tests.sim.client import require
+from tests.sim.combined.network import TICK_S
 from tests.support.cluster.crashes import restart_coordinator_of
 
 TYPICAL_WRITES = {
@@ -64,6 +65,7 @@ class Faults:
         self.kinds = {name: fault for name, fault in kinds.items() if name in run.features}
         self._begun = run.features & {"moves"}
         self._points_lost = []  # each connection point that has crashed, and when
+        self._coordinators_lost = []  # the time of each restart
         self._relays_lost = []  # the two slots, the beginning and the end of each loss
         self._recoveries = []  # the beginning and end of each
         self.network.on_instruction.append(self._note_recovery)
@@ -144,9 +146,14 @@ class Faults:
         """Return whether a message was waiting for its acknowledgement during a recovery, which retransmits it."""
         return any(message.answered >= begin and message.sent <= end for begin, end in self._recoveries)
 
-    def has_lost_point(self, since, until, peer=None):
-        """Return whether this connection point, or else any, has crashed in this period."""
-        return any(since <= at <= until and peer in (one, None) for one, at in self._points_lost)
+    def has_lost_point(self, since, until):
+        """Return whether a connection point has crashed in this period."""
+        return any(since <= at <= until for _, at in self._points_lost)
+
+    def has_lost_point_with_coordinator(self, peer, since, until):
+        """Return whether this connection point has crashed in this period, within a tick of the coordinator."""
+        crashes = [at for one, at in self._points_lost if one == peer and since <= at <= until]
+        return any(abs(at - restart) <= TICK_S for at in crashes for restart in self._coordinators_lost)
 
     def has_lost_relays(self, slot, since, until):
         """Return whether the messages between this connection point and another were lost in this period."""
@@ -154,6 +161,7 @@ class Faults:
 
     def restart_coordinator(self):
         self.run.has_outages = True
+        self._coordinators_lost.append(self.run.now)
         restart_coordinator_of(self.assembly)
         self.network.wake()
 

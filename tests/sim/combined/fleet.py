@@ -5,9 +5,9 @@
 * Without a cut, a plain TCP device is never disconnected, and a clean subscriber only by scaling.
 * A durable session never gets a will twice without a mark, and never for a connection that is still open.
 * The will is published if the device stays away, and not if a move or a crash disconnected it and it returns. Without a
-  cut, it is also published if the device dies and returns. A clean session is admitted while the disk is full, so the
-  crash of its connection point loses its will until the disk has space again. If lost relays delay a will for longer
-  than the next CONNACK waits, the broker may drop the will, and must log that.
+  cut, it is also published if the device dies and returns. A clean session is admitted while the disk is full, so its
+  will is lost if its connection point and the coordinator crash together before the disk has space again. If lost
+  relays delay a will for longer than the next CONNACK waits, the broker may drop the will, and must log that.
 """
 
 import asyncio
@@ -196,10 +196,12 @@ class Member(MqttClient):
             connection.socket.close()
 
     def _has_lost_will(self, connection):
-        """Return whether a connection point has crashed while the connection's will was waiting for its full disk."""
+        """Return whether both processes with the connection's will have crashed while it waited for a full disk."""
         peer, until = self._unstored.get(connection, (None, 0))
         was_unstored = connection.is_over and connection.ended <= until
-        return was_unstored and self.run.faults.has_lost_point(connection.began, connection.ended, peer)
+        return was_unstored and self.run.faults.has_lost_point_with_coordinator(
+            peer, connection.began, connection.ended
+        )
 
     def outdated_wills(self):
         """Yield the wills that lost relays have delayed beyond the next CONNACK, and whose drop is logged."""

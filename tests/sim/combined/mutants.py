@@ -180,6 +180,7 @@ MUTANTS = STORE_MUTANTS | {
     "socket-not-read": returns(".endpoints.mqtt_clients.MqttEndpoint.catch_up"),
     "will-ignores-return": _will_ignores_return,
     "will-known-by-topic": changed("mqtt.publishing._SPARKPLUG_WILL", lambda _: re.compile("")),
+    "will-not-copied": returns(".mqtt.will_copies.WillCopies.add"),
     "will-not-held": returns(".mqtt.wills.Wills.hold"),
     "leaves-before-socket": changed(".migration.session_receiver.STEP_MS", lambda _: -1),
     "earlier-marks-stay-behind": around(
