@@ -105,6 +105,7 @@ def range_filter(index: int) -> str:
 def further_filters(load: Load) -> list[str]:
     """Return the filters and the rule of the one client whose notifications are not counted."""
     rules = [RULE] if load.rule == "subscription" else []
-    if load.filters and load.are_filters_heavy:
-        return heavy_filters(load.filters, 0)[0] + rules
-    return [f"id == {number % len(SAMPLES)} and temperature > {30 + number}" for number in range(load.filters)] + rules
+    count = max(load.filters - len(rules), 0)  # by default, a client may have 10,000 subscriptions in all
+    if count and load.are_filters_heavy:
+        return heavy_filters(count, 0)[0] + rules
+    return [f"id == {number % len(SAMPLES)} and temperature > {30 + number}" for number in range(count)] + rules
