@@ -116,6 +116,12 @@ def test_forwarded_clients_and_the_processes_that_do_not_scale_are_shown() -> No
     assert "0 +79 fwd" in lines[-1]
 
 
+@pytest.mark.parametrize(("saturation", "ending"), [(None, ""), ("brief", ", saturated"), ("draining", "")])
+def test_a_resize_alone_is_not_shown_as_saturation(saturation, ending) -> None:
+    shown = view(status={"load": {"share": 0.42, "capacity_per_s": 488, "saturation": saturation}})
+    assert f"load 42% of about 488 publications/s{ending}" in screen(shown, 100, 40)
+
+
 def test_a_wide_screen_shows_all() -> None:
     lines = screen(view(operations=[OPERATION, ABORTED], decisions=[DECISION, HELD]), 140, 40)
     assert lines[0] == "kittiwake local: serving, view 12, 7 clients" + " " * 88 + "12:34:56"
