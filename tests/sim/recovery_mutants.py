@@ -331,12 +331,12 @@ def recovery_not_persisted(replace: Replace) -> None:
 def decision_taken_back(replace: Replace) -> None:
     original = Recoveries.replace
 
-    def taken_back(self: Recoveries, dead: Sequence[Peer], reason: str) -> None:
+    def taken_back(self: Recoveries, dead: Sequence[Peer], reason: str, **named) -> None:
         transition = self._shared.transition
         if transition is not None and transition.decided and not self._shared.stored.leaving:
             members = {member.peer for member in transition.before.members}
             if all(member.peer in members for member in transition.after.members):
                 self._shared.view = transition.before
-        original(self, dead, reason)
+        original(self, dead, reason, **named)
 
     replace(Recoveries, "replace", taken_back)

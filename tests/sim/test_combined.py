@@ -67,7 +67,7 @@ KNOWN = {
     "no-watermarks": (2, "liveness|results", "conditions"),
     "donor-goes-on": (1, "liveness|results", "conditions,wide"),
     "cut-not-stored": (2, "liveness|results", "conditions"),
-    "narrows-early": (20, "liveness|results", "aim,conditions"),
+    "narrows-early": (143, "liveness|results", "aim,conditions,crash,slow-disks"),
     "partition-released-early": (3, "overlap", "worker-group,cut"),
     "partition-has-two-owners": (0, "overlap", "worker-group,cut"),
     "job-acknowledged-early": (0, "order|liveness", "worker-group,cut"),

@@ -45,9 +45,9 @@ def guard_ends_too_early(replace: Replace) -> None:
 def guard_after_numbering(replace: Replace) -> None:
     original = MemoryQueue.take
 
-    def take(self: MemoryQueue) -> list[Chunk]:
+    def take(self: MemoryQueue, *given) -> list[Chunk]:
         sieve, self._sieve = self._sieve, None
-        chunks = original(self)
+        chunks = original(self, *given)
         self._sieve = sieve
         return chunks if sieve is None else [left for left in map(sieve, chunks) if len(left)]
 
@@ -83,7 +83,7 @@ def in_force_too_early(replace: Replace) -> None:
 @mutant("what has waited while its user was away is not tested", seeds=40, scenario="users_moves")
 def durable_queue_not_guarded(replace: Replace) -> None:
     original = DurableSession.take
-    replace(DurableSession, "take", lambda self, guard=None: original(self))
+    replace(DurableSession, "take", lambda self, guard=None, *rest: original(self, None, *rest))
 
 
 @mutant("a subscription gets its permission when it is opened, and keeps it", seeds=20, scenario="users")
