@@ -26,7 +26,6 @@ from cluster.health.verdict import latency_caveat
 from cluster.helpers.quantities import duration_text, plural, size_text
 from cluster.messages import CONNECTION_POINT, MATCHER
 from cluster.messages.documents import ClusterStatus, Document, MemberStatus, OperationStatus
-from cluster.metrics.load import DRAINING
 
 Style = Literal["", "bold", "dim", "head", "green", "yellow", "red"]
 Segment = tuple[str, Style]
@@ -140,7 +139,7 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
             lines.append([(GAP.join(parts), "")])
     if (load := status.get("load")) and load["capacity_per_s"]:
         text = f"load {load['share']:.0%} of about {rate(load['capacity_per_s'])} publications/s"
-        if load["saturation"] not in (None, DRAINING):  # every resize begins DRAINING, also at a low load
+        if load["saturation"] not in (None, "draining"):  # every resize is followed by that, also at a low load
             text += ", saturated"
         lines.append([(text, _use_style(load["share"]))])
     if grid := copied_grid(status):
