@@ -72,6 +72,21 @@ def test_workers_serve_the_mixed_fleet(tmp_path, placement):
     assert not verdict.faults, str(verdict)
 
 
+def flattened(value, *path):
+    if isinstance(value, dict | list):
+        for key, inner in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from flattened(inner, *path, str(key))
+    else:
+        yield ".".join(path), value
+
+
+def stored_payloads(payload):
+    """Return the payloads of a message's rows. Each object of a list is a reading, with its attributes as payload."""
+    if not payload.startswith(b"[{"):
+        return [payload]
+    return [json.dumps(dict(flattened(one)), separators=(",", ":")).encode() for one in json.loads(payload)]
+
+
 @pytest.mark.parametrize("place", ["directory", "postgres"])
 def test_subscribers_a_replay_and_spark_agree_with_the_ledger(tmp_path, place, request):
     kittiwake, workers = partial(run_command, tmp_path), partial(serving_workers, tmp_path)
@@ -124,7 +139,7 @@ def test_subscribers_a_replay_and_spark_agree_with_the_ledger(tmp_path, place, r
     for row in rows:
         stored[row.publisher].append(row)
     for entry in (one for one in ledger.entries if one.reply == "acknowledged"):
-        owed[entry.sender.name].append((entry.message.topic, entry.message.payload))
+        owed[entry.sender.name] += [(entry.message.topic, one) for one in stored_payloads(entry.message.payload)]
     assert len(owed) > 50
     logs = Counter((name, epoch) for name, epoch, _ in {(row.publisher, row.epoch, row.slot) for row in rows})
     assert max(logs.values()) > 1, "a device has changed its log within an epoch"
