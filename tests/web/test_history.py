@@ -246,3 +246,26 @@ async def test_names_stay_text_in_the_sheet_and_in_its_file_name(tmp_path):
             assert re.fullmatch(r"\w[\w-]{0,40}\.csv", file_name)
         assert row == ["Pza. de España", "no2", "2017-01-01T01:00:00+01:00", "reading", "4.5", "4.5", "4.5"]
         assert file_name == "Pza-de-España-no2-7d.csv"
+
+
+@pytest.mark.parametrize(("query", "path"), [("chart", "/history?quantity=no2&"), ("track", "/track?")])
+async def test_an_answer_is_incomplete_if_the_filling_ends_during_its_query(tmp_path, monkeypatch, query, path):
+    original = getattr(follower.History, query)
+
+    async def never_fills(history):
+        await asyncio.Event().wait()
+
+    async def then_filled(history, *arguments):
+        answer = await original(history, *arguments)
+        history.filling = False
+        return answer
+
+    monkeypatch.setattr(follower.History, "follow", never_fills)
+    monkeypatch.setattr(follower.History, query, then_filled)
+    async with (
+        LocalCluster() as cluster,
+        served(Site(config_of(tmp_path), cluster.connect)) as url,
+        aiohttp.ClientSession(url) as http,
+    ):
+        answers = [await (await http.get(f"{path}station=a")).json() for _ in range(2)]
+    assert [one["filling"] for one in answers] == [True, False]

@@ -79,6 +79,7 @@ class ChartRoutes:
         self._waiting = waiting
 
     async def as_json(self, request: web.Request) -> web.Response:
+        was_filling = self._history.filling  # it may end during the query, whose answer is then incomplete
         _, (step_s, points), changes = await self._chart(request)
         document = {
             "step": step_s,
@@ -87,7 +88,7 @@ class ChartRoutes:
             "lows": [point.low for point in points],
             "highs": [point.high for point in points],
             "complete": self._config.output.all,
-            "filling": self._history.filling,
+            "filling": was_filling or self._history.filling,
         }
         if changes:
             document["changes"] = _in_seconds(changes)
@@ -100,12 +101,13 @@ class ChartRoutes:
         return response
 
     async def track(self, request: web.Request) -> web.Response:
+        was_filling = self._history.filling
         async with self._admitted(request, TrackRequest) as asked:
             positions, states = await self._history.track(asked.station, asked.days, asked.until_ms)
         document = {
             "positions": [(time_ms / 1000, *place) for time_ms, place in positions],
             "states": [(name, _in_seconds(changes)) for name, changes in states.items()],
-            "filling": self._history.filling,
+            "filling": was_filling or self._history.filling,
         }
         return _response(msgspec.json.encode(document), "application/json")
 

@@ -478,8 +478,9 @@ class DevicesScreen:
         if not asked.names:
             raise RejectedError("`names` must list the attributes to download")
         directory, since_s = await self._directory(caller), time.time() - _past_s(caller)
+        was_filling = directory.is_filling  # it may end during the query, whose positions are then outdated
         device, ends = await directory.read(lambda one: (_visible(one, asked.device, since_s), one.positions()))
-        if asked.cursor is None and (directory.is_filling or directory.failure):
+        if asked.cursor is None and (was_filling or directory.is_filling or directory.failure):
             raise Unavailable("the list of devices is not up to date, so the newest readings could be missing")
         seen_s, read = asked.cursor or (device.seen_s, {})
         period, since_s = _period_of(asked, seen_s, since_s)
