@@ -11,7 +11,7 @@ replaces their values. "Format 1" is the older storage format (`state.FORMAT`), 
 import logging
 import secrets
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 
 import numpy as np
 from msgspec.structs import replace
@@ -92,11 +92,11 @@ def _recompute_stale(scanner: Scanner, draft: Draft, state: State, low: int, row
     return remaining
 
 
-def erase(target: Table, key: str) -> int:
-    """Delete all windows of a key, also those whose rows have expired, and return their number."""
+def erase(target: Table, keys: Collection[str]) -> int:
+    """Delete all windows of some keys, also those whose rows have expired, and return their number."""
     state = _mark_foreign_changes(target)
     draft = Draft(target)
-    count = draft.delete(key=key)
+    count = draft.delete(keys=set(keys))
     draft.commit(state)
     return count
 

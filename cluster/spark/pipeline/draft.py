@@ -5,7 +5,7 @@ the previous window of its series (see `windows.py`), so storing one window can 
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from weakref import WeakKeyDictionary
 
 import numpy as np
@@ -81,12 +81,13 @@ class Draft:
         if is_changed.any() or len(gone):
             self._rewrite(new[is_changed], gone)
 
-    def delete(self, before_us: int = END_US, key: str | None = None) -> int:
-        """Delete the windows that start before a time, of one key or of all, and return their number."""
+    def delete(self, before_us: int = END_US, keys: Collection[str] | None = None) -> int:
+        """Delete the windows that start before a time, of some keys or of all, and return their number."""
         count = 0
         for file in [one for one in self.files if one.first_us < before_us]:
             names, indexes = self.series.names(windows := self._read(file))
-            is_gone = np.array([key in (None, one) for one, _ in names], bool)[indexes] & (windows[START] < before_us)
+            is_gone = np.array([keys is None or one in keys for one, _ in names], bool)[indexes]
+            is_gone &= windows[START] < before_us
             if is_gone.any():
                 count += int(is_gone.sum())
                 self._record_replaced(windows[is_gone])

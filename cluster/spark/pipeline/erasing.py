@@ -89,7 +89,7 @@ def erase(spark: SparkSession, open_table: Callable[[str], Table], table: Table,
     is_keyed_by_device = table.state.definition["key"] == ", ".join(erasure.keys)
     if is_keyed_by_device:
         for target in aggregates_of(open_table, table.name):
-            aggregates.erase(target, erasure.device)
+            aggregates.erase(target, [erasure.device])
     # `with_changes` makes the aggregates read these ranges again. The same commit marks the request as done.
     state = with_changes(table.state, stale_ranges) if stale_ranges else table.state
     table.commit(replace(state, erased=state.erased | {request: replace(erasure, rows=erased_total)}), [])

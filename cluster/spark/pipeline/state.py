@@ -1,7 +1,7 @@
 """The state that each commit of a table records, and the decision which rows of the log the next batch reads."""
 
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -49,6 +49,8 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     batch: int
     first_us: int
     last_us: int
+    keys: tuple[str, ...] = ()
+    """The keys whose rows have changed, or nothing if any may have."""
 
 
 class State(msgspec.Struct, frozen=True, kw_only=True):
@@ -123,9 +125,11 @@ class Batch(NamedTuple):
         return sum(stop - first for first, stop in self.ranges.values())
 
 
-def add_changes(changes: Sequence[Change], batch: int, ranges: Sequence[tuple[int, int]]) -> list[Change]:
+def add_changes(
+    changes: Sequence[Change], batch: int, ranges: Sequence[tuple[int, int]], keys: Collection[str] = ()
+) -> list[Change]:
     """Append changes. Beyond CHANGES_MAX, the oldest become one that covers them all."""
-    result = [*changes, *(Change(batch, *one) for one in ranges)]
+    result = [*changes, *(Change(batch, *one, tuple(keys)) for one in ranges)]
     if old := result[: 1 - CHANGES_MAX]:
         result[: len(old)] = [Change(old[-1].batch, min(one.first_us for one in old), max(one.last_us for one in old))]
     return result
@@ -138,9 +142,9 @@ def upgraded(state: State) -> State:
     return msgspec.structs.replace(state, format=FORMAT, is_released=True, is_counted=False, selections=selections)
 
 
-def with_changes(state: State, ranges: Sequence[tuple[int, int]]) -> State:
+def with_changes(state: State, ranges: Sequence[tuple[int, int]], keys: Collection[str] = ()) -> State:
     """Record that rows in these ranges of time have changed. The last batch's rejected files must be committed."""
-    changes = add_changes(state.changes, state.batch + 1, ranges)
+    changes = add_changes(state.changes, state.batch + 1, ranges, keys)
     return msgspec.structs.replace(state, batch=state.batch + 1, changes=changes, rejected_files=[], is_counted=False)
 
 
