@@ -16,6 +16,7 @@ from deltalake import DeltaTable, write_deltalake
 from msgspec.structs import replace
 
 from actors.tools.commands import pipeline as commands
+from actors.tools.commands import pipeline_waiting
 from cluster.config import load_config
 from cluster.config.pipeline import TableSettings
 from cluster.health.pipeline_status import PipelineReport, TableStatus
@@ -196,11 +197,11 @@ def test_the_command_reports_only_an_error_of_a_later_round(lake, monkeypatch):
     lake.start()
     tables, polls = [TableStatus(name="air", error="broken")], iter([False, False, True])
     report = PipelineReport(state="running", tables=tables, failing_s={"air": 500}, time_s=900, round_at_s=400)
-    monkeypatch.setattr(commands, "FAILING_S", 0)
-    monkeypatch.setattr(commands, "POLL_S", 0)
-    monkeypatch.setattr(commands, "_reported", lambda _: (next(polls) and lake.run(), report)[1])
+    monkeypatch.setattr(pipeline_waiting, "FAILING_S", 0)
+    monkeypatch.setattr(pipeline_waiting, "POLL_S", 0)
+    monkeypatch.setattr(pipeline_waiting, "reported", lambda _: (next(polls) and lake.run(), report)[1])
     assert "table air has 1 rows" in command(lake, "rebuild", "air").output
-    monkeypatch.setattr(commands, "_reported", lambda _: replace(report, round_at_s=900))
+    monkeypatch.setattr(pipeline_waiting, "reported", lambda _: replace(report, round_at_s=900))
     assert "Error: broken" in command(lake, "rebuild", "air").output
 
 
