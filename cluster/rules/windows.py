@@ -23,13 +23,12 @@ import msgspec
 
 from cluster.errors import RefusedError
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar
+from cluster.rules.counters import counter_step
 
 NEVER = 2**62
 """A timestamp in microseconds that is never reached. It means that no timer is set."""
 BUCKETS = 100
 """The number of buckets into which a large window is compressed to save memory."""
-RESET_BELOW = 0.9
-"""A counter has been reset if it falls below this fraction of its value, as in Home Assistant's `total_increasing`."""
 
 Number = int | float
 
@@ -376,17 +375,6 @@ def size_of_value(value: Scalar | None) -> int:
 
 def _difference(before: Any, after: Any) -> Any:
     return after - before if type(before) in (int, float) and type(after) in (int, float) else 0
-
-
-def counter_step(before: Any, after: Any) -> Any:
-    """Return how much a counter has counted between two values.
-
-    A large decrease means that the counter restarted at 0. A small one is noise, and is returned as a negative step,
-    which cancels the step back up.
-    """
-    if type(before) not in (int, float) or type(after) not in (int, float):
-        return 0
-    return combined("sum", after, -before) if after >= min(before, RESET_BELOW * before) else max(after, 0)
 
 
 def combined(function: str, older: Any, newer: Any) -> Any:

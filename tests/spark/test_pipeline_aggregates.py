@@ -23,7 +23,7 @@ from cluster.config import config_from
 from cluster.config.pipeline import TableSettings
 from cluster.errors import ConfigError
 from cluster.output.disk import open_disk
-from cluster.rules.windows import counter_step
+from cluster.rules.counters import counter_step
 from cluster.spark.pipeline import aggregates, files, scanning, windows
 from cluster.spark.pipeline.changes import read_changes
 from cluster.spark.pipeline.columns import FIXED

@@ -20,7 +20,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from cluster.rules.windows import RESET_BELOW
+from cluster.rules.counters import RESET_BELOW
 from cluster.spark.pipeline.columns import AGGREGATE, START
 from cluster.spark.pipeline.periods import BEGIN_US, MINUTE_US, Integers
 
