@@ -29,6 +29,7 @@ Requires the `spark` extra.
     terms         translates arithmetic, `lower` and comparisons between attributes
     places        positions, distances and the geo predicates
     attributes    selects an attribute as a column, regardless of its type
+    numerals      the text that counts as a number
     devices       whether a row is a reading, and the name of its device
     jobs/         the jobs of `kittiwake analyse`
     pipeline/     loads the log into typed Delta Lake tables

@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from cluster.config.pipeline import TableSettings
 from cluster.errors import SparkError
 from cluster.payloads.device_messages import FALLBACKS
-from cluster.payloads.text import CODE
 from cluster.wire.reserved import CHANGE_ATTRIBUTES
 from cluster.wire.results import HIDDEN
 
@@ -45,17 +44,6 @@ MAPS = {"numbers": "double", "integers": "double", "flags": "boolean", "strings"
 its new column, so that an occasional "n/a" among numbers does not make the column text.
 """
 NUMERALS, DERIVED = "numerals", HIDDEN  # see `Shape` and `Sources`
-
-# These regular expressions must mean the same in Spark (Java) and in PyArrow (RE2).
-_SPACE = r"[ \t-\r]*"
-_EXACT = "|".join(
-    rf"{str(2**53)[:at]}[0-{int(one) - 1}]\d{{{15 - at}}}" for at, one in enumerate(str(2**53)) if int(one)
-)
-"""The integers of 16 digits below 2**53, by the first digit in which they differ from it."""
-DECIMAL = rf"\A{_SPACE}[+-]?((\d{{1,15}}(\.\d*)?|\.\d+)([eE][+-]?\d{{1,3}})?|{_EXACT}){_SPACE}\z"
-"""Numeric text, except integers from 2**53, which a double may not hold."""
-IDENTIFIER = rf"\A{_SPACE}({CODE.pattern}){_SPACE}\z"
-"""Numeric text such as 0042, which is a number only if its attribute is declared as one."""
 
 _ILLEGAL = re.compile(r"[\x00-\x20\x7f,;{}()=`]+")
 """The characters that some readers of Delta Lake refuse in a column's name."""

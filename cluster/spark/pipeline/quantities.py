@@ -14,7 +14,8 @@ import pyarrow.compute as pc
 from cluster.config.pipeline import TableSettings
 from cluster.payloads.device_messages import FALLBACKS
 from cluster.payloads.presets import CLOCKS
-from cluster.spark.pipeline.columns import BATCH, DECIMAL, DERIVED, FIXED, IDENTIFIER, RESCUED, Sources
+from cluster.spark.numerals import DECIMAL, IDENTIFIER
+from cluster.spark.pipeline.columns import BATCH, DERIVED, FIXED, RESCUED, Sources
 from cluster.spark.pipeline.state import State
 from cluster.spark.pipeline.typed import reading_columns
 

@@ -27,11 +27,10 @@ from cluster.spark.attributes import literal, text
 from cluster.spark.devices import is_reading, name_part
 from cluster.spark.filters import filter_column, is_result, truth
 from cluster.spark.jobs.readings import event_time, own_time, usual_time
+from cluster.spark.numerals import DECIMAL, IDENTIFIER, INTEGER
 from cluster.spark.pipeline.columns import (
     BATCH,
-    DECIMAL,
     DERIVED,
-    IDENTIFIER,
     MAPS,
     NUMERALS,
     RESCUED,
@@ -62,7 +61,6 @@ SHAPE_MAX = 100_000
 COUNTED_MAX = 200
 """For more attributes, planning a count of a row's stored values takes longer than it saves."""
 ORIGIN = {"_publisher": "publisher", "_accepted": "time_accepted", "_slot": "slot", "_offset": "offset"}
-_INTEGER = r"\A\s*[+-]?\d{1,19}\s*\z"
 _NAMES = " || ".join(f"map_keys({one})" for one in MAPS)
 _EXPECTATION = "expectation"
 
@@ -113,7 +111,7 @@ class Converter:
         expected = {name: tree_of_text(one) for name, one in self.table.expect.items()}
         # Numeric text becomes a number in the table, so it must not escape an expectation.
         names = sorted({name for one in expected.values() for name in tree_inputs(one)})
-        patterns = {name: _INTEGER if self.table.columns.get(name) == "long" else DECIMAL for name in names}
+        patterns = {name: INTEGER if self.table.columns.get(name) == "long" else DECIMAL for name in names}
         numeric = {literal(name): literal(patterns[name]) for name in names if self.table.columns.get(name) != "string"}
         pairs = ", ".join(
             f"{one}, IF(strings[{one}] RLIKE {regex}, double(strings[{one}]), NULL)" for one, regex in numeric.items()
@@ -213,7 +211,7 @@ class Converter:
             by_map = {
                 "numbers": f"IF({real} = rint({real}), bigint({_if_below(real, 2**63)}), NULL)",
                 "integers": f"try_cast({integer} AS long)",
-                "strings": f"IF({string} RLIKE {literal(_INTEGER)}, try_cast({string} AS long), NULL)",
+                "strings": f"IF({string} RLIKE {literal(INTEGER)}, try_cast({string} AS long), NULL)",
             }
         else:
             by_map = {"flags": flag} if kind == "boolean" else {"strings": string}

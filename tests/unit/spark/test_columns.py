@@ -10,7 +10,8 @@ from actors.tools.commands.pipeline import _lines
 from cluster.config.pipeline import TableSettings
 from cluster.errors import SparkError
 from cluster.health.pipeline_status import PipelineReport, TableStatus
-from cluster.spark.pipeline.columns import DECIMAL, FIXED, Layout, attributes_of, rebuilt, with_declared
+from cluster.spark.numerals import DECIMAL
+from cluster.spark.pipeline.columns import FIXED, Layout, attributes_of, rebuilt, with_declared
 from cluster.spark.pipeline.loading import with_rescued
 from cluster.spark.pipeline.quantities import quantities
 from cluster.spark.pipeline.state import State
