@@ -16,9 +16,10 @@ Stations. Coordinates are in degrees, minutes and seconds; `O` (oeste) is west. 
 decimals (0.1 m), and `altitude` is in metres.
 
 Time. `time` is the Unix time at which the measured hour ends: `H01` at 01:00, `H24` at midnight. The files name no time
-zone, but they follow Madrid's civil time (CET/CEST): the weekday morning peak of NO stays at H09 across the changes on
-26 March and 29 October 2017. The days of those changes also have 24 values. In March, the skipped hour `H03` gets the
-same time as `H02`. In October, the repeated hour appears once, and `H03` is two hours after `H02`.
+zone, but they follow Madrid's civil time (CET/CEST): the weekday morning peak of NO stays at H09 across the changes in
+March and October. The days of those changes also have 24 values. In October, the repeated hour appears once, and `H03`
+is two hours after `H02`. In March, `H03` is the hour that the clocks skip. A file may have valid values for it all the
+same, as that of March 2017 does. They get the time halfway between `H02` and `H04`, so that they replace neither.
 """
 
 import csv
@@ -415,6 +416,8 @@ def hour_ends(day: date) -> list[int]:
         # winter time (equal to 03:00 summer time). In October, it is read as summer time, its first occurrence.
         summer = (spring, 3) <= (day_on_clock, hour_on_clock) < (autumn, 3)
         ends.append(local - (7200 if summer else 3600))
+    if day == spring:
+        ends[2] += 1800  # H03, the skipped hour, would end at the same time as H02
     return ends
 
 
