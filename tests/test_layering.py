@@ -119,6 +119,7 @@ ALLOWED = {
     ("cluster.helpers.turns", "asyncio"): "it paces long work for the client and the servers",
     ("cluster.helpers.turns", "time"): "likewise",
     ("cluster.helpers.timestamps", "datetime"): "it parses and formats the timestamps that it is given",
+    ("cluster.helpers.repeated_hour.hours", "datetime"): "the offset of a zone at a time that it is given",
     ("cluster.language.values", "datetime"): "it converts the times that it is given",
     ("cluster.language.values", "uuid"): "it converts the UUIDs that it is given",
     ("cluster.language.values", "time"): "the local zone decides only whether it warns",

@@ -4,14 +4,14 @@
 """
 
 import math
-import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import replace
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC
 from typing import Final
 
 from cluster.helpers.quantities import plural
+from cluster.helpers.repeated_hour.files import FilePasses
 from cluster.helpers.timestamps import GPS_START_S
 from cluster.payloads.reading_time import TIME, reading_time_s
 from cluster.readings.source import Publication, Readings, ReadingsReport
@@ -26,12 +26,13 @@ class DatedReadings:
 
     Args:
         surveyed: The format of the source's timestamps, or None to change nothing.
+        device_keys: The attributes that name a device, if they are known. They matter in a repeated hour.
 
     Iteration raises ReadingsError at an ambiguous date that the survey has not seen.
     """
 
-    def __init__(self, source: Readings, surveyed: Times | None) -> None:
-        self._source = source
+    def __init__(self, source: Readings, surveyed: Times | None, device_keys: Collection[str] = ()) -> None:
+        self._source, self._device_keys = source, device_keys
         self.surveyed = surveyed
         self.seen: Times | None = None
         """The timestamps of the current or most recent pass."""
@@ -59,22 +60,23 @@ class DatedReadings:
     def _dated(self, surveyed: Times) -> Iterator[Publication]:
         seen = self.seen = Times(surveyed.attribute, surveyed.order, surveyed.zone, surveyed.more)
         seen.overrides_zone, self._oddities = surveyed.overrides_zone, Counter()
+        seen.passes = FilePasses(surveyed.layout, self._device_keys)
+        # A table reads a time without a zone in its own zone, which need not be that of the file.
+        needs_zone = surveyed.is_zone_given and surveyed.lacks_zone
         is_elsewhere = TIME not in (seen.attribute, *seen.more) and not surveyed.is_counter(surveyed.last)
         for reading in self._source:
             value = seen.value(reading)
             if seen.order is None and isinstance(value, str) and len(possible_orders(value)) > 1:
                 # The survey ended before this date, as it may in a pipe. The date settles the order, or is refused.
                 seen.order = survey_times([{seen.name: value}], seen.name).order
-            at = seen.add(value)
-            if at is not None and not seen.is_counter(at) and reading_time_s(reading, math.inf) != at:
+            at = seen.add(value, reading)
+            if at is not None and not seen.is_counter(at) and (needs_zone or reading_time_s(reading, math.inf) != at):
                 if is_elsewhere and TIME in reading:
                     self._oddities[f"whose own attribute {TIME} is renamed to {DISPLACED}"] += 1
                     reading[DISPLACED] = reading[TIME]
                 # A broker takes that midnight for a GPS receiver's without a fix, unless it is written as a plain day.
                 is_archived = at == GPS_START_S and seen.undated is None
                 reading[TIME] = time_text(at).partition("T")[0] if is_archived else time_text(at)
-                if _is_repeated(at, seen.zone):
-                    self._oddities["in an hour that the clock repeats, taken as its first"] += 1
             yield reading
 
     def remarks(self) -> Iterator[str]:
@@ -90,10 +92,12 @@ class DatedReadings:
         if seen.overrides_zone:
             yield f"warning: --timezone is not used, because the header states {seen.zone}"
         yield from (f"warning: {plural(count, 'reading')} {what}" for what, count in self._oddities.items())
-
-
-def _is_repeated(at: float, zone: tzinfo) -> bool:
-    """Return whether the zone's clocks show this time again, because summer time ends."""
-    if zone is UTC or not 0 < at < time.time():
-        return False
-    return datetime.fromtimestamp(at, zone).replace(fold=1).timestamp() != at
+        if (passes := seen.passes) is None or self.surveyed is None or not passes.readings:
+            return
+        readings = plural(passes.readings.total(), "reading")
+        yield f"time:    {readings} in an hour that the clock repeats, {passes.in_second_pass:,} in its second pass"
+        if any(seen.layout.repeats_end(one) != self.surveyed.layout.repeats_end(one) for one in passes.readings):
+            yield (
+                "warning: the end of a repeated hour occurs twice, beyond the part that was scanned, so both readings "
+                "have the same time; to tell them apart, read the whole input from a file"
+            )

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from datetime import UTC, timedelta, timezone, tzinfo
 from typing import Final
 
+from cluster.helpers.repeated_hour.hours import repeated_hour_near
 from cluster.helpers.timestamps import Order, seconds_at
 from cluster.language.normal import Value
 from cluster.payloads.reading_time import TIME
@@ -182,9 +183,17 @@ def seconds_in_file(value: Value, order: Order | None = None, zone: tzinfo = UTC
             if first <= value // 10**16 < last:
                 return value / 10**7 - zero_s
     if isinstance(value, str) and " 24:00" in value:  # the end of a day, in files of hourly means
-        at = seconds_at(value.replace(" 24:00", " 23:00"), order, zone)
-        return None if at is None else at + 3600
+        return _end_of_day(value.replace(" 24:00", " 23:00"), order, zone)
     return seconds_at(value, order, zone)
+
+
+def _end_of_day(last_hour: str, order: Order | None, zone: tzinfo) -> float | None:
+    """Return the end of the hour that begins at 23:00. Some zones, such as Chile's, repeat that hour once a year."""
+    if (at := seconds_at(last_hour, order, zone)) is None:
+        return None
+    hour = repeated_hour_near(at, zone)
+    is_repeated = hour is not None and hour.start_s <= at < hour.change_s and seconds_at(last_hour, order, None) is None
+    return at + 3600 + (hour.length_s if hour and is_repeated else 0)
 
 
 def zone_in(header: str) -> tzinfo | None:

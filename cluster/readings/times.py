@@ -4,11 +4,14 @@ import math
 import re
 import time
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from copy import deepcopy
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from itertools import chain, islice
 from typing import Final
 
+from cluster.helpers.repeated_hour.files import FileLayout, FilePasses
+from cluster.helpers.repeated_hour.hours import repeated_hour_near
 from cluster.helpers.timestamps import DATE, EARLIEST, GPS_START_S, ORDERS, Order, form_of, is_unset, iso_text
 from cluster.language.normal import Value
 from cluster.payloads.reading_time import AHEAD_S, COUNTER_MAX, TIME, reading_time_s
@@ -67,6 +70,12 @@ class Times:
     """The number and the timestamp of the first reading whose time is missing, invalid, or from an unset clock."""
     skipped: tuple[int, Value] | None = None
     """The same for the first local time that does not exist in `zone`, because summer time begins."""
+    is_zone_given: bool = False
+    """Whether `zone` is from the user or the header, and not just the default."""
+    layout: FileLayout = field(default_factory=FileLayout)
+    """The evidence for telling the two passes of a repeated hour apart."""
+    passes: FilePasses | None = None
+    """Tells them apart, by the layout that a survey has found. None in the survey, which takes both for the first."""
     _previous: float = -math.inf  # the previous valid timestamp
 
     @property
@@ -116,8 +125,12 @@ class Times:
         at = seconds_in_file(self.value(publication), self.order, self.zone)
         return None if at is not None and at < EARLIEST <= self.last else at  # unless all times are that early
 
-    def add(self, value: Value) -> float | None:
-        """Add one reading's timestamp to the totals. Return its Unix time, or None if it cannot be parsed."""
+    def depends_on_zone(self, value: Value, at: float) -> bool:
+        """Return whether a timestamp, which was parsed as `at`, is a local time without a zone."""
+        return at != seconds_in_file(value, self.order, timezone.max)
+
+    def add(self, value: Value, reading: Publication) -> float | None:
+        """Add a reading's timestamp `value` to the totals. Return its Unix time, or None if it cannot be parsed."""
         self.readings += 1
         at = seconds_in_file(value, self.order, self.zone)
         if self.undated is None and (at is None or self._is_from_unset_clock(value, at)):
@@ -128,9 +141,11 @@ class Times:
             return None
         if not self.count:
             self.form = "text" if self.order == "year-first" else form_of(value)
-            self.lacks_zone = at != seconds_in_file(value, self.order, timezone.max)
-        if self.skipped is None and self._is_skipped(value, at):
-            self.skipped = self.readings, value
+            self.lacks_zone = self.depends_on_zone(value, at)
+        if not isinstance(self.zone, timezone):  # a fixed offset neither skips nor repeats an hour
+            if self.skipped is None and self._is_skipped(value, at):
+                self.skipped = self.readings, value
+            at = self._in_its_pass(value, at, reading)
         self.steps_s += abs(at - self._previous) if self.count else 0
         self.count += 1
         self.first = min(self.first, at)
@@ -139,8 +154,16 @@ class Times:
         self._previous = at
         return at
 
+    def _in_its_pass(self, value: Value, at: float, reading: Publication) -> float:
+        self.layout.add_time(at)
+        hour = repeated_hour_near(at, self.zone)
+        if hour is None or not self.depends_on_zone(value, at):
+            return at
+        self.layout.add_reading(hour, at, reading)
+        return at if self.passes is None else self.passes.time_s(hour, at, reading)
+
     def _is_skipped(self, value: Value, at: float) -> bool:
-        if isinstance(self.zone, timezone) or not 0 < at < PRINTABLE_S:
+        if not 0 < at < PRINTABLE_S:
             return False
         offset = datetime.fromtimestamp(at, self.zone).utcoffset() or timedelta()
         return seconds_in_file(value, self.order, timezone(offset)) != at
@@ -177,7 +200,7 @@ def survey_times(
     names, others = columns.time_columns(head, attribute)
     header = " ".join(f"{name} {(units or {}).get(name, '')}" for name in names)
     stated = columns.zone_in(header)
-    times = Times(names[0], order, stated or zone or UTC, tuple(names[1:]))
+    times = Times(names[0], order, stated or zone or UTC, tuple(names[1:]), is_zone_given=bool(stated or zone))
     if len(names) > 2 and order is None and any(len(str(one.get(names[0], "none"))) <= 2 for one in head):
         times.order = "year-first"  # the first column has a year of two digits
     # A later date may settle the order, and the readings are scanned only once. So from the first ambiguous date on,
@@ -187,9 +210,9 @@ def survey_times(
     for publication in chain(head, publications):
         value = times.value(publication)
         if doubtful is None and times.order is None and (orders := possible_orders(value)):
-            doubtful, rivals = value, {one: replace(times, order=one) for one in orders}
+            doubtful, rivals = value, {one: replace(deepcopy(times), order=one) for one in orders}
         for one in rivals.values() if len(rivals) > 1 else (times, *rivals.values()):
-            one.add(value)
+            one.add(value, publication)
     if len(rivals) > 1:
         times = _settled(rivals, str(doubtful))
     elif rivals and rivals["year-first"].count > 0.9 * times.count:  # few Unix times spell a date
@@ -202,7 +225,7 @@ def survey_times(
         # A user who names the zone of a local time has chosen that column over one in UTC.
         _check_other_columns(times, head, [other for other in others if not (zone and columns.zone_in(other))])
         times.overrides_zone = bool(stated and zone)
-        if not (stated or zone) and (words := columns.unknown_zone(header, columns.first_values(head))):
+        if not times.is_zone_given and (words := columns.unknown_zone(header, columns.first_values(head))):
             raise ReadingsError(
                 f"the file says {words!r}, so {times.name} may not be in UTC. Specify its zone, such as --timezone "
                 "Europe/Madrid or --timezone UTC"

@@ -1,0 +1,26 @@
+"""Recognises the attributes that usually name a reading's *series*: its device and its quantity.
+
+Neither a file nor a payload rule declares them, and the passes of a repeated hour are told apart within a series.
+"""
+
+import re
+from functools import lru_cache
+from typing import Final
+
+_SUFFIX: Final = "(?:id|name|no|nr|number|key|code|eui)?"
+_DEVICE: Final = re.compile(f"(?:dev|device|station|meter|sensor|node|logger|serial|topic|mac|cups){_SUFFIX}|id")
+_QUANTITY: Final = re.compile(f"(?:quantity|parameter|variable|metric|channel|register|obis){_SUFFIX}")
+
+
+@lru_cache(maxsize=1_024)
+def names_device(attribute: str) -> bool:
+    return _DEVICE.fullmatch(_letters(attribute)) is not None
+
+
+@lru_cache(maxsize=1_024)
+def names_quantity(attribute: str) -> bool:
+    return _QUANTITY.fullmatch(_letters(attribute)) is not None
+
+
+def _letters(attribute: str) -> str:
+    return re.sub(r"[\W_]", "", attribute.lower())
