@@ -19,6 +19,7 @@ See docs/reference/rules.md for the language.
     outages            the recent outages, which timers do not count
     rows               `RuleType`, and its inputs, results and limits
     counters           the steps and strays of a counter
+    counter_steps      adds up a counter's steps, one value at a time
     windows            sliding windows and other accumulators
     compiled           compiles expressions to functions
     condition          the `when` rule

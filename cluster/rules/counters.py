@@ -22,15 +22,17 @@ def counter_step(before: Any, after: Any) -> Any:
     """Return how much a counter has counted between two values.
 
     A large decrease means that the counter restarted at 0. A small one is noise, and is returned as a negative step,
-    which cancels the step back up. An integer step beyond 64 bits becomes a float.
+    which cancels the step back up.
     """
     if type(before) not in (int, float) or type(after) not in (int, float):
         return 0
     has_continued = after >= min(before, RESET_BELOW * before)
-    if not has_continued:
-        return max(after, 0)
-    step = after - before
-    return float(step) if type(step) is int and not INTEGER_LOWEST <= step <= INTEGER_HIGHEST else step
+    return storable(after - before) if has_continued else max(after, 0)
+
+
+def storable(number: int | float) -> int | float:
+    """Convert an integer beyond 64 bits to a float."""
+    return float(number) if type(number) is int and not INTEGER_LOWEST <= number <= INTEGER_HIGHEST else number
 
 
 def is_stray(earlier: Any, before: Any, value: Any, after: Any) -> Any:

@@ -5,7 +5,7 @@
 oldest open period. Empty windows are not reported. With `every N readings`, a period ends with its Nth reading.
 
 A counter's step between two readings belongs to the period of the later reading, so the increases of consecutive
-periods add up to the total.
+periods add up to the total. A step that is held (`counter_steps.py`) belongs to the period of the reading after that.
 """
 
 from typing import Any
@@ -14,6 +14,7 @@ import msgspec
 
 from cluster.language.context import Context
 from cluster.rules.compiled import RowMemory, accepted
+from cluster.rules.counter_steps import CounterPart, Values
 from cluster.rules.expression import Aggregate
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.rows import (
@@ -28,13 +29,14 @@ from cluster.rules.rows import (
 )
 from cluster.rules.spans import Calendar, Months, ReadingCount, length_of
 from cluster.rules.summary import Pane, summary_in
-from cluster.rules.windows import NEVER, Accumulator, Endpoints, Number, Tally, size_of_value
+from cluster.rules.windows import NEVER, Accumulator, Endpoints, Number, Tally, context_of, size_of_value
 from cluster.wire.reserved import SUMMARY
 
 BY_TIME = ("first", "last", "increase")
 """The aggregates that depend on the order of the readings."""
 PANE_SIZE = 180
 """Estimated memory in bytes of a pane without its aggregates."""
+COUNTER_SIZE, BASELINE_SIZE = 200, 120  # the same for a pane's `CounterPart`, and for an entry of `counters`
 PANES_DICT_SIZE, BOTH_DICTS_SIZE = 280, 500  # the same for a row's `panes` alone, and with its `counters`
 
 
@@ -45,8 +47,8 @@ class ReportRow(SavedRow, array_like=True, tag=17):
     """The partial aggregates of each period."""
     first_open: int = 0
     """The first period that has not been reported yet."""
-    counters: dict[int, Number] = msgspec.field(default_factory=dict)
-    """The baseline of each `increase`, by position in the report: the counter's last value before the stored panes."""
+    counters: dict[int, Values | Number] = msgspec.field(default_factory=dict)
+    """The baseline of each `increase`, by position in the report: the counter's last values before the stored panes."""
     readings: int = 0
     """With `every N readings`: the number of readings so far."""
     text_size: int = 0
@@ -70,9 +72,9 @@ class ReportRule(RuleType):
             (name, call.function, None if call.operand is None else memory.compile(call.operand))
             for call, name in map(msgspec.structs.astuple, parsed.show)
         ]
-        self._pane_size = PANE_SIZE + sum(one.size for one in self.new_pane())
+        self._counters = [index for index, (_, function, _) in enumerate(self._aggregates) if function == "increase"]
+        self._pane_size = PANE_SIZE + sum(one.size for one in self.new_pane()) + COUNTER_SIZE * len(self._counters)
         self._strings_per_pane = 2 * sum(function in ("first", "last") for _, function, _ in self._aggregates)
-        self._has_counters = any(function == "increase" for _, function, _ in self._aggregates)
 
     def new(self, at_us: int) -> ReportRow:
         return ReportRow(time_us=at_us)
@@ -99,7 +101,7 @@ class ReportRule(RuleType):
             if isinstance(partial, Tally):
                 partial.add(value)
             elif reading_period == period:  # a counter's value from a reported period would look like a reset
-                partial.add(value, at_us)
+                partial.add(function, value, at_us)
                 if type(value) is str:
                     row.text_size = max(row.text_size, size_of_value(value) - size_of_value(0))
         if calendar is not None:
@@ -113,11 +115,11 @@ class ReportRule(RuleType):
         if summary is None or list(map(type, summary.pane)) != list(map(type, pane)):
             return False
         summary.shift(at_us)
-        for total, partial in zip(pane, summary.pane, strict=True):
+        for total, partial, (_, function, _) in zip(pane, summary.pane, self._aggregates, strict=True):
             if isinstance(total, Tally):
                 total.join(partial)  # type: ignore[arg-type]
             else:
-                total.merge(partial)  # type: ignore[arg-type]
+                total.merge(function, partial)  # type: ignore[arg-type]
                 longest = max(size_of_value(total.first), size_of_value(total.last))
                 row.text_size = max(row.text_size, longest - size_of_value(0))
         return True
@@ -125,6 +127,16 @@ class ReportRule(RuleType):
     def inputs(self, attributes: dict[str, Any]) -> list[Any]:
         """Return the value that a reading adds to each aggregate, or None where it adds nothing."""
         return [accepted(function, 1 if one is None else one(attributes, [])) for _, function, one in self._aggregates]
+
+    def add_inputs(self, pane: Pane, values: list[Any], at_us: int) -> None:
+        """Add a reading's `inputs` to a pane."""
+        for partial, value, (_, function, _) in zip(pane, values, self._aggregates, strict=True):
+            if value is None:
+                continue
+            if isinstance(partial, Tally):
+                partial.add(value)
+            else:
+                partial.add(function, value, at_us)
 
     def fire(self, row: ReportRow, at_us: int) -> list[RuleResult]:
         """Close a period, and emit the aggregates of the window that ends with it."""
@@ -142,26 +154,35 @@ class ReportRule(RuleType):
         row.first_open = end
         begin = end - self._window_periods
         joined = self.new_pane()
-        for index, value in row.counters.items():
-            joined[index] = Endpoints(first=value, last=value)
+        for index in self._counters:
+            joined[index] = Endpoints(counter=_baseline(row, index))
         for period in sorted(row.panes):
             if period >= end:
                 break
             pane = row.panes[period] if period > begin else self._pop_pane(row, period)
             if period >= begin:
-                for total, partial in zip(joined, pane, strict=True):
-                    total.join(partial)  # type: ignore[arg-type]
+                self._join(joined, pane)
         values = {
             name: total.result(function) for total, (name, function, _) in zip(joined, self._aggregates, strict=True)
         }
         return RuleResult("report", at_us, values=values)
 
+    def _join(self, joined: Pane, later: Pane) -> None:
+        for total, partial, (_, function, _) in zip(joined, later, self._aggregates, strict=True):
+            if isinstance(total, Tally):
+                total.join(partial)  # type: ignore[arg-type]
+            else:
+                total.join(function, partial)  # type: ignore[arg-type]
+
     def _pop_pane(self, row: ReportRow, period: int) -> Pane:
-        """Remove and return a pane. Each counter's last value is kept as the baseline for `increase`."""
+        """Remove and return a pane. Each counter's last values are kept as the baseline for `increase`."""
         pane = row.panes.pop(period)
-        for index, (partial, (_, function, _)) in enumerate(zip(pane, self._aggregates, strict=True)):
-            if function == "increase" and isinstance(partial, Endpoints) and isinstance(partial.last, int | float):
-                row.counters[index] = partial.last
+        for index in self._counters:
+            partial, baseline = pane[index], _baseline(row, index)
+            assert isinstance(partial, Endpoints)
+            baseline.extend(partial.counter_part())
+            if baseline.context:
+                row.counters[index] = baseline.context
         return pane
 
     def period_end(self, at_us: int) -> int:
@@ -171,7 +192,7 @@ class ReportRule(RuleType):
         return not row.panes and not row.counters
 
     def retention_us(self, row: ReportRow) -> int:
-        return NEVER if self._has_counters or self._calendar is None else 0
+        return NEVER if self._counters or self._calendar is None else 0
 
     def describe(self, row: ReportRow, now_us: int) -> str:
         if self._calendar is None:
@@ -181,7 +202,13 @@ class ReportRule(RuleType):
 
     def size(self, row: ReportRow) -> int:
         pane_size = self._pane_size + row.text_size * self._strings_per_pane
-        return ROW_SIZE + (BOTH_DICTS_SIZE if row.counters else PANES_DICT_SIZE) + pane_size * len(row.panes)
+        dicts_size = BOTH_DICTS_SIZE + BASELINE_SIZE * len(row.counters) if row.counters else PANES_DICT_SIZE
+        return ROW_SIZE + dicts_size + pane_size * len(row.panes)
+
+
+def _baseline(row: ReportRow, index: int) -> CounterPart:
+    """Return a part without steps, which ends with a counter's values before the stored panes."""
+    return CounterPart(tail=context_of(row.counters.get(index)))
 
 
 class RunningReportRow(SavedRow, array_like=True, tag=18):

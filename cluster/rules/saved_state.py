@@ -14,9 +14,10 @@ from cluster.rules.outages import Outages
 from cluster.rules.rows import RuleInput, RuleType, decode_attributes
 from cluster.rules.table import AnyRow, RowStep
 
-FORMAT = 6
+FORMAT = 7
 """The format of stored rule state. In format 1, all keys of a rule with `at` shared one clock. Format 2 had only the
-latest outage, format 3 no timelines, format 4 no gateways, and format 5 no zones and no digest in `query`.
+latest outage, format 3 no timelines, format 4 no gateways, and format 5 no zones and no digest in `query`. Format 6
+had only the newest value of a counter.
 """
 QUERY_CHARACTERS = 1024
 

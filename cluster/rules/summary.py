@@ -35,6 +35,9 @@ class Summary(msgspec.Struct, array_like=True):
 
     @property
     def text(self) -> str:
+        for partial in self.pane:
+            if isinstance(partial, Endpoints) and partial.counter is not None:
+                partial.increase = partial.whole_increase()  # for a cluster of 0.26, which does not read `counter`
         return msgspec.json.encode(self).decode()
 
 

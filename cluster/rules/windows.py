@@ -22,8 +22,9 @@ from typing import Any
 import msgspec
 
 from cluster.errors import RefusedError
-from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar
-from cluster.rules.counters import counter_step
+from cluster.language.tree import Scalar
+from cluster.rules.counter_steps import CounterPart, Values, advanced, held_step, next_step
+from cluster.rules.counters import counter_step, storable
 
 NEVER = 2**62
 """A timestamp in microseconds that is never reached. It means that no timer is set."""
@@ -293,26 +294,39 @@ class PreviousValue(msgspec.Struct, array_like=True, tag=5, gc=False):
 
 
 class Increase(msgspec.Struct, array_like=True, tag=6, gc=False):
-    """The state of the rule function `increase`: a counter's latest value, and its steps from reading to reading."""
+    """The state of the rule function `increase`: a counter's latest values, and its steps from reading to reading."""
 
     steps: SlidingWindow | Tally
-    newest: Number | None = None
+    context: Values | Number | None = ()
+    """Always `Values` once decoded. Formats up to 6 have the newest value or None."""
+
+    def __post_init__(self) -> None:
+        self.context = context_of(self.context)
 
     @property
     def size(self) -> int:
-        return 72 + self.steps.size
+        return 190 + self.steps.size
 
-    def step_to(self, value: Number) -> Any:
-        """Record the counter's new value, and return its increase since the previous value."""
-        before, self.newest = self.newest, value
-        return counter_step(before, value)
+    def step_to(self, value: Number) -> Number:
+        """Record the counter's new value, and return what it adds to the increase."""
+        context = self.context
+        assert type(context) is tuple
+        self.context = advanced(context, value)
+        return next_step(context, value)
+
+
+def context_of(stored: Values | Number | None) -> Values:
+    """Return a counter's latest values, of which the stored formats up to 6 have at most one."""
+    if isinstance(stored, tuple):
+        return stored
+    return () if stored is None else (stored,)
 
 
 class Endpoints(msgspec.Struct, array_like=True, tag=7, gc=False):
-    """The first and last value of a series by timestamp and, for a counter, the increase from the first to the last.
+    """The first and last value of a series by timestamp and, for the function `increase`, the counter's steps.
 
     Values may be added in any order. A value between the first and the last is ignored, which changes the increase only
-    if the counter was reset next to that value.
+    if the counter was reset or had a stray next to that value.
     """
 
     first_us: int = 0
@@ -320,47 +334,77 @@ class Endpoints(msgspec.Struct, array_like=True, tag=7, gc=False):
     last_us: int = 0
     last: Scalar | None = None
     increase: Number = 0
+    """The increase from `first` to `last`, if there is no `counter`. Release 0.26 stores and sends only this."""
+    counter: CounterPart | None = None
 
     @property
     def size(self) -> int:
         return 160 + size_of_value(self.first) + size_of_value(self.last)
 
-    def add(self, value: Scalar, at_us: int) -> None:
-        if self.last is None or at_us >= self.last_us:
-            self.join(Endpoints(at_us, value, at_us, value))
-        elif at_us < self.first_us:
-            self.increase = combined("sum", counter_step(value, self.first), self.increase)
-            self.first_us, self.first = at_us, value
+    def counter_part(self) -> CounterPart:
+        if self.counter is not None:
+            return self.counter
+        if not isinstance(self.first, int | float) or not isinstance(self.last, int | float):
+            return CounterPart()
+        is_single = self.first_us == self.last_us and self.first == self.last and not self.increase
+        return CounterPart((self.first,), () if is_single else (self.last,), self.increase)
 
-    def join(self, later: Endpoints) -> None:
+    def whole_increase(self) -> Number:
+        """Return the increase from `first` to `last`, taking neither for a stray."""
+        part = self.counter_part()
+        return storable(part.increase() + held_step(part.context))
+
+    def add(self, function: str, value: Any, at_us: int) -> None:
+        if self.last is not None and at_us < self.last_us:
+            if at_us < self.first_us:
+                self._prepend(function, Endpoints(at_us, value, at_us, value))
+            return
+        if function == "increase":
+            if self.counter is None:
+                self.counter = self.counter_part()
+            self.counter.append(value)
+        if self.first is None:
+            self.first_us, self.first = at_us, value
+        self.last_us, self.last = at_us, value
+
+    def join(self, function: str, later: Endpoints) -> None:
         """Append a later series."""
         if later.first is None:
             return
+        if function == "increase":
+            self.counter = self.counter_part()
+            self.counter.extend(later.counter_part())
         if self.first is None:
             self.first_us, self.first = later.first_us, later.first
-        step = combined("sum", counter_step(self.last, later.first), later.increase)
-        self.increase = combined("sum", self.increase, step)
         self.last_us, self.last = later.last_us, later.last
 
-    def merge(self, other: Endpoints) -> None:
-        """Add a series of any time. Where two series overlap, a reset in both counts as the same reset."""
+    def _prepend(self, function: str, earlier: Endpoints) -> None:
+        earlier.join(function, self)
+        self.first_us, self.first, self.counter = earlier.first_us, earlier.first, earlier.counter
+
+    def merge(self, function: str, other: Endpoints) -> None:
+        """Add a series of any time, which may be changed.
+
+        Where two series overlap, a reset in both counts as the same reset, and their ends count as no strays.
+        """
         if self.first is None or other.first is None or other.first_us >= self.last_us:
-            self.join(other)
+            self.join(function, other)
+            return
+        if other.last_us <= self.first_us:
+            self._prepend(function, other)
             return
         first = other if other.first_us < self.first_us else self
         last = other if other.last_us >= self.last_us else self
-        if other.last_us <= self.first_us:
-            increase = other.increase + counter_step(other.last, self.first) + self.increase
-        else:
+        if function == "increase":
             # An increase exceeds `last - first` by what the counter had reached before its resets.
-            before_resets = max(one.increase - _difference(one.first, one.last) for one in (self, other))
+            before_resets = max(one.whole_increase() - _difference(one.first, one.last) for one in (self, other))
             increase = max(_difference(first.first, last.last) + before_resets, counter_step(first.first, last.last))
-        self.increase = combined("sum", increase, 0)  # this turns an integer beyond 64 bits into a float
+            self.increase, self.counter = storable(increase), None
         self.first_us, self.first, self.last_us, self.last = first.first_us, first.first, last.last_us, last.last
 
     def result(self, function: str) -> Scalar | None:
         if function == "increase":
-            return self.increase
+            return self.counter_part().increase()
         assert function in ("first", "last"), function
         return self.first if function == "first" else self.last
 
@@ -392,6 +436,4 @@ def combined(function: str, older: Any, newer: Any) -> Any:
         return newer
     assert function in ("sum", "mean", "count", "increase"), function
     total = older + newer
-    if type(total) is int and not INTEGER_LOWEST <= total <= INTEGER_HIGHEST:
-        return float(total)
-    return total
+    return storable(total) if type(total) is int else total

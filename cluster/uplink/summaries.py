@@ -21,7 +21,7 @@ import msgspec
 from cluster.language import normal_matches
 from cluster.rules.gateways import RECENT_US
 from cluster.rules.summary import Summary
-from cluster.rules.windows import NEVER, Tally
+from cluster.rules.windows import NEVER
 from cluster.uplink.ends import Destination
 from cluster.uplink.outbox import Outbox
 from cluster.uplink.reading import PrivacyRules, Reading
@@ -176,13 +176,7 @@ class Summaries:
         if at_us >= current.newest_us:
             current.newest_us, current.attributes = at_us, attributes
         current.summary.readings += 1
-        for partial, value in zip(current.summary.pane, values, strict=True):
-            if value is None:
-                continue
-            if isinstance(partial, Tally):
-                partial.add(value)
-            else:
-                partial.add(value, at_us)
+        report.rule.add_inputs(current.summary.pane, values, at_us)
 
     def close_due(self, until_us: int, most: int) -> list[Reading]:
         """Close up to `most` of the summaries that are due, oldest first. The caller must number them."""

@@ -26,16 +26,12 @@ FUNCTIONS = {
     "first": lambda values: values[0],
     "last": lambda values: values[-1],
 }
-SHOWN = ", ".join(f"{name}(x) as {name}" for name in (*FUNCTIONS, "increase"))
+SHOWN = ", ".join(f"{name}(x) as {name}" for name in FUNCTIONS)
 
 
 def aggregates(values, begin, end):
-    """Return the expected report on `values[begin:end]`. The increase includes the step into the window."""
-    steps = [
-        after - before if after >= 0.9 * before else after
-        for before, after in pairwise(values[max(begin - 1, 0) : end])
-    ]
-    return {name: function(values[begin:end]) for name, function in FUNCTIONS.items()} | {"increase": sum(steps)}
+    """Return the expected report on `values[begin:end]`. `test_counters.py` has the model of `increase`."""
+    return {name: function(values[begin:end]) for name, function in FUNCTIONS.items()}
 
 
 @pytest.mark.parametrize("seed", range(12))
@@ -51,7 +47,7 @@ def test_count_windows(seed) -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_first_last_and_increase_in_time_windows(seed) -> None:
+def test_time_windows(seed) -> None:
     rng = random.Random(seed)
     moments, values = times(rng, 40, rng.choice((4, 30))), [rng.randrange(20) for _ in range(40)]
     readings = [(time, {"x": x}) for time, x in zip(moments, values, strict=True)]

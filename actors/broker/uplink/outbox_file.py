@@ -22,7 +22,7 @@ from cluster.uplink.retained import DESTINATION
 from cluster.uplink.store import TAKEN_PREFIX, DiskError, Numbered, OutboxState, Waiting
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
-FORMAT = 5
+FORMAT = 6
 """The version of this database's format (SQLite's user_version). Files of all earlier versions can be read."""
 RESERVE_BYTES = 64 << 20
 """The free space below which no readings are added, unless it is more than a tenth of the disk.

@@ -67,7 +67,7 @@ CASES = [
     Case(
         "a counter that steps back a little has not been reset",
         "show increase(kwh) every 1m per k",
-        series("kwh", {10: 1000, 20: 1002, 30: 1001.5, 40: 1003, 70: 1002.5, 80: 1005, 130: 4}, k="A"),
+        series("kwh", {10: 1000, 20: 1002, 30: 1001.5, 40: 1003, 70: 1002.5, 80: 1005, 130: 4, 140: 4}, k="A"),
         "3; 2; 4",
         "kwh_increase",
         end_s=185,

@@ -219,10 +219,10 @@ def test_a_malformed_summary_is_none(text):
 def test_a_counter_with_a_reset_merges_by_time(gateways):
     parts, whole = {"a": Endpoints(), "b": Endpoints()}, Endpoints()
     for at_us, (name, value) in enumerate(zip(gateways, (100, 110, 120, 3, 8, 20), strict=True)):
-        parts[name].add(value, at_us)
-        whole.add(value, at_us)
-    parts["a"].merge(parts["b"])
-    assert parts["a"] == whole
+        parts[name].add("increase", value, at_us)
+        whole.add("increase", value, at_us)
+    parts["a"].merge("increase", parts["b"])
+    assert [(one.first, one.last, one.result("increase")) for one in (parts["a"], whole)] == [(100, 20, 40)] * 2
 
 
 def test_a_summary_has_the_attributes_of_its_filters_expressions():

@@ -1,0 +1,104 @@
+"""Adds up a counter's steps (`counters.py`) for a rule, which sees one value at a time.
+
+Only the next value shows whether a value is a stray. So the step to a value is *held* until then, if the value may be a
+stray and the step is large. Any other step counts at once, and the next step takes it back if it led to a stray:
+
+    values                     steps
+    200.0, 200.4, 0, 200.9     0, 0.4, 0, 0.5        the 0 is held, and is a stray
+    200.0, 200.4, 5, 6         0, 0.4, 0, 6          the 5 is held, and is a reset
+    200.0, 200.4, 210, 200.9   0, 0.4, 9.6, -9.1     the 210 counts at once, and is a stray
+
+The steps so far, with a held one, always add up to the increase by the definition. A step depends only on its value and
+on the three values before, its *context*.
+"""
+
+from typing import Annotated, Final
+
+import msgspec
+
+from cluster.rules.counters import RESET_BELOW, counter_step, is_stray, storable
+
+LARGE_RISE: Final = 1.1
+"""A step is large if the counter rises beyond this multiple of its value, or seems to be reset."""
+CONTEXT: Final = 3
+
+Number = int | float
+Values = Annotated[tuple[Number, ...], msgspec.Meta(max_length=CONTEXT)]
+"""Consecutive values of a counter, oldest first."""
+
+
+def next_step(context: Values, value: Number) -> Number:
+    """Return what a value adds to the increase. The context is shorter only at the start of the counter's values."""
+    if len(context) > 1:
+        before, newest = context[-2], context[-1]
+        if before <= newest <= value <= LARGE_RISE * before:
+            return value - newest  # the usual case: neither value is held, and `newest` is no stray
+        if is_stray(context[0], before, newest, value):
+            return storable(value - (before if _is_held(context) else newest))
+    if not context:
+        return 0
+    step = 0 if _is_held(advanced(context, value)) else counter_step(context[-1], value)
+    return storable(held_step(context) + step)
+
+
+def held_step(context: Values) -> Number:
+    """Return the step to the newest value if it is held, and otherwise 0."""
+    step: Number = counter_step(context[-2], context[-1]) if len(context) > 1 and _is_held(context) else 0
+    return step
+
+
+def advanced(context: Values, value: Number) -> Values:
+    """Return the context of the value that follows `value`."""
+    return (context[1], context[2], value) if len(context) == CONTEXT else (*context, value)
+
+
+def _is_held(context: Values) -> bool:
+    before, newest = context[-2], context[-1]
+    is_large = not RESET_BELOW * before <= newest <= LARGE_RISE * before
+    return is_large and is_stray(context[0], before, newest, before)  # it is one if the counter returns to `before`
+
+
+class CounterPart(msgspec.Struct, array_like=True, gc=False):
+    """Any number of consecutive values of a counter, such as those of a period, in constant space.
+
+    The steps of the first three values depend on the part before, so they are computed when the parts are joined.
+    """
+
+    head: Values = ()
+    """The first values. If there are fewer than three, and a `tail`, the last of them counts as no stray."""
+    tail: Values = ()
+    """The context for the next value. It is empty while `head` has all values."""
+    steps: Number = 0
+    """The sum of the steps of the values after `head`."""
+
+    @property
+    def context(self) -> Values:
+        return self.tail or self.head
+
+    def append(self, value: Number) -> None:
+        context = self.tail or self.head
+        if not self.tail and len(context) < CONTEXT:
+            self.head = (*context, value)
+            return
+        self.steps = storable(self.steps + next_step(context, value))
+        self.tail = advanced(context, value)
+
+    def extend(self, later: CounterPart) -> None:
+        """Append the values of the part that follows."""
+        for value in later.head:
+            self.append(value)
+        if not later.tail:
+            return
+        has_own_context = bool(self.tail) or len(self.head) == CONTEXT
+        released = held_step(self.context) if len(later.head) < CONTEXT and has_own_context else 0
+        self.steps, self.tail = storable(self.steps + released + later.steps), later.tail
+
+    def increase(self) -> Number:
+        """Return the increase of a counter that has no values before these, without a step that is still held."""
+        if not self.head:
+            return self.steps
+        whole = CounterPart(tail=self.head[:1])
+        for value in self.head[1:]:
+            whole.append(value)
+        released = held_step(whole.tail) if self.tail and len(self.head) < CONTEXT else 0
+        return storable(whole.steps + released + self.steps)

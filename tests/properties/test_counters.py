@@ -1,0 +1,164 @@
+"""Compares `increase` in every form of rule with the definition, on counters with strays, resets and idle times."""
+
+import random
+from itertools import accumulate, pairwise
+
+import msgspec
+import numpy as np
+import pytest
+
+from cluster.rules.counters import is_stray
+from cluster.rules.summary import Summary
+from cluster.rules.windows import Endpoints, Increase, Tally
+from tests.support.rules.models import SECOND, play, times
+
+SEEDS = range(20)
+
+
+def meter(rng, count=60):
+    """Return a counter's values. The last ones are ordinary, so that no step is held at the end."""
+    level, values = rng.choice((0, 5, 14_000)), []
+    for _ in range(count - 4):
+        level = rng.choice((0, 3, 2 * level)) if rng.random() < 0.05 else level + rng.choice((0, 0, 1, 2, 7))
+        is_wrong = rng.random() < 0.2
+        values.append(rng.choice((0, 1, -1, 10 * level, level + 300, level - 300, 2**32)) if is_wrong else level)
+    return [*values, level, level, level, level]
+
+
+def increase(values):
+    """The definition, as the manual states it."""
+
+    def stray(at):
+        z, a, b, c = values[max(at - 2, 0)], *values[at - 1 : at + 2]
+        return 0 < a <= c and abs(b - a) > 10 * (c - a) and abs(b - a) > 10 * abs(a - z)
+
+    kept = [value for at, value in enumerate(values) if not (0 < at < len(values) - 1 and stray(at))]
+    return sum(b - a if b >= min(a, 0.9 * a) else max(b, 0) for a, b in pairwise(kept))
+
+
+def shown(rule, values, rng, moments=None):
+    readings = [(time, {"x": x}) for time, x in zip(moments or range(len(values)), values, strict=True)]
+    return [one.values["x_increase"] for one in play(f"show increase(x) {rule}", readings, rng)]
+
+
+@pytest.mark.parametrize(
+    ("values", "totals"),
+    [
+        ([200.0, 200.4, 0, 200.9], [0, 0.4, 0.4, 0.9]),
+        ([200, 201, 2010, 202], [0, 1, 1, 2]),
+        ([200, 0, 201], [0, 0, 1]),
+        ([200, 201, 215, 202], [0, 1, 15, 2]),  # a small rise counts at once
+        ([200, 200, 200, 203, 203], [0, 0, 0, 3, 3]),  # so does the first step after an idle time
+        ([200, 201, 5, 6], [0, 1, 1, 7]),  # a reset waits
+        ([200, 201, 3500, 3501], [0, 1, 1, 3301]),
+        ([1, 2, 3, 1, 2, 3], [0, 0, 2, 3, 4, 5]),
+        ([10, 5, 10, 5, 10, 5], [0, 0, 0, 5, 10, 15]),  # the first 5 has no step before it to compare with
+        ([0.25, 0.5, 1e30, 0.75], [0, 0, 0.25, 0.5]),  # a stray costs no precision
+    ],
+)
+def test_examples(values, totals):
+    rng = random.Random(0)
+    assert shown("", values, rng) == pytest.approx(totals)
+    assert list(accumulate(shown("every 1s", values, rng))) == pytest.approx(totals)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_totals_equal_the_definition_in_every_window_and_period(seed):
+    rng = random.Random(seed)
+    values, moments = meter(rng), times(rng, 60, rng.choice((2, 5, 20)))
+    totals = shown("", values, rng)
+    assert totals[-1] == increase(values)
+    for end, total in enumerate(totals[1:], 2):  # at most the newest step is missing
+        assert total == increase(values[:end]) or total == increase(values[: end - 1])
+
+    def between(begin, end):
+        return totals[end - 1] - (totals[begin - 1] if begin > 0 else 0)
+
+    def before(time):
+        return sum(one < time for one in moments)
+
+    assert shown("within 7 readings", values, rng) == [between(end - 7, end) for end in range(1, 61)]
+    sliding = [between(before(now - 29), end) for end, now in enumerate(moments, 1)]
+    assert shown("within 30s", values, rng, moments) == sliding
+    for every in (1, 2, 3, 4, 5):
+        expected = [between(end - 3 * every, end) for end in range(every, 61, every)]
+        assert shown(f"within {3 * every} readings every {every} readings", values, rng) == expected
+    for within in (10, 30):
+        ends = [end for end in range(10, moments[-1] + 50, 10) if before(end - within) < before(end)]
+        expected = [between(before(end - within), before(end)) for end in ends]
+        assert shown(f"within {within}s every 10s", values, rng, moments) == expected
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_where_and_late_readings(seed):
+    rng = random.Random(seed)
+    values = meter(rng)
+    readings = [{"t": 2 * at, "x": x, "kind": "a"} for at, x in enumerate(values)]
+    readings += [{"t": 2 * at + 1, "x": rng.randrange(99), "kind": "b"} for at in range(60)]
+    arrivals = sorted(((one["t"] + rng.randrange(8), one) for one in readings), key=lambda pair: pair[0])
+    reports = play('show increase(x where kind == "a") as n every 10s ordered at t late 20s', arrivals, rng)
+    assert sum(one.values["n"] for one in reports) == increase(values)
+
+
+@pytest.mark.parametrize("stray", [0, 3, 140_000])
+@pytest.mark.parametrize("place", range(1, 11))
+def test_a_stray_raises_no_alarm_and_spoils_no_period(place, stray):
+    rng = random.Random(place)
+    readings = [(at, {"x": stray if at == place else 14_000 + at, "t": at}) for at in range(12)]
+    assert play("when increase(x, 1h) > 11 per all", readings, rng) == []
+    assert play("when increase(x, 1h) > 10 per all", readings, rng)[0].at_us == 11 * SECOND
+    for first in range(0, 12, 2):
+        for order in (readings, [*readings[:first], *readings[first : first + 2][::-1], *readings[first + 2 :]]):
+            arrivals = [(at, attributes) for at, (_, attributes) in enumerate(order)]
+            increases = [
+                one.values["x_increase"] for one in play("show increase(x) every 4s at t late 5s", arrivals, rng)
+            ]
+            assert (sum(increases), max(increases) <= 5) == (11, True)
+
+
+def summarised(values, begin, *, is_of_0_26=False):
+    """Return what the cluster receives of a gateway's summary."""
+    part = Endpoints()
+    for at_us, value in enumerate(values, begin):
+        part.add("increase", value, at_us)
+    fields = msgspec.json.decode(Summary("id", len(values), [part]).text)[2][0]
+    return msgspec.convert(fields[:-1] if is_of_0_26 else fields, Endpoints)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_summaries_of_any_length_merge_in_either_order(seed):
+    rng = random.Random(seed)
+    values = meter(rng)
+    borders = list(pairwise([0, *sorted(rng.sample(range(1, 60), rng.choice((5, 30)))), 60]))
+    for order in (borders, borders[::-1]):
+        whole = Endpoints()
+        for begin, end in order:
+            whole.merge("increase", summarised(values[begin:end], begin))
+        assert whole.result("increase") == increase(values)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_form_of_0_26_loses_no_step(seed):
+    rng = random.Random(seed)
+    values = list(accumulate(rng.choice((0, 1, 1, 500, 10**5)) for _ in range(40)))
+    whole = Endpoints()
+    for begin, end in pairwise([0, *sorted(rng.sample(range(1, 40), 15)), 40]):
+        whole.merge("increase", summarised(values[begin:end], begin, is_of_0_26=rng.random() < 0.5))
+    assert whole.whole_increase() == values[-1] - values[0]
+
+
+@pytest.mark.parametrize(("newest", "steps"), [(200, [0, 1]), (None, [0, 201])])
+def test_a_counter_of_format_6_continues(newest, steps):
+    counter = msgspec.msgpack.decode(msgspec.msgpack.encode([6, Tally(), newest]), type=Increase)
+    assert [counter.step_to(value) for value in (0, 201)] == steps
+
+
+def test_arrays_have_the_same_strays_as_numbers():
+    rng = random.Random(0)
+    values = [np.nan if rng.random() < 0.05 else float(value) for value in meter(rng, 500)]
+    fours = [values[at : at + 4] for at in range(len(values) - 3)]
+    strays = [is_stray(*four) for four in fours]
+    assert any(strays)
+    assert list(is_stray(*np.array(fours).T)) == strays
+    assert not any(stray for stray, four in zip(strays, fours, strict=True) if np.isnan(four).any())
+    assert not any(one and following for one, following in pairwise(strays))
