@@ -132,7 +132,7 @@ class Parts:
         """Request times of recently confirmed subscription changes, in microseconds since 1970, for latency metrics."""
 
         # Persistent state.
-        self.payloads = payload_reader(config)
+        self.payloads = payload_reader(config, lambda: clock.time_us / 1e6)
         self.births = Births(clock, membership, channel, journal, self.payloads.sparkplug)
         rule_runner = self.rule_runner = RuleRunner(
             clock=clock,

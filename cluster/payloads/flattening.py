@@ -11,6 +11,7 @@ from itertools import chain
 from operator import length_hint
 from typing import Any, Final
 
+from cluster.helpers.repeated_hour.hours import RepeatedHour
 from cluster.language.cut_lists import CUT, WHOLE_LISTS, is_in_list, may_lack_elements, outer_list, whole_lists
 from cluster.language.empties import EMPTY, LIST, OBJECT, Empty, empties_in, empties_text
 from cluster.payloads.decoded import Measured, Value
@@ -72,7 +73,7 @@ class Collector:
 
     __slots__ = (
         "_lists_queued", "_string_bytes", "batch", "capacity", "cut", "cut_names", "found", "is_blind", "lists",
-        "names_empties", "skipped", "skips", "trace",
+        "names_empties", "repeated_hour", "skipped", "skips", "trace",
     )  # fmt: skip
 
     def __init__(self, capacity: int, string_bytes: int, *, traces: bool = False) -> None:
@@ -99,6 +100,8 @@ class Collector:
         self._lists_queued = 0
         self.names_empties = True
         """Whether to add EMPTY. The SDK adds it itself, and only if there is space."""
+        self.repeated_hour: RepeatedHour | None = None
+        """The repeated hour that the attribute `time` is near, if that was a local time without a zone."""
 
     def add_members(self, members: Iterable[tuple[Any, Any]], prefix: str = "", depth: int = 0) -> None:
         """Add the scalars and nested objects among these names and values, and queue the lists.

@@ -5,10 +5,11 @@ This implements a payload rule's `attributes`, `numbers` and `timezone`. `positi
 
 import re
 import zoneinfo
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from cluster.errors import ConfigError
+from cluster.helpers.repeated_hour.hours import RepeatedHour, repeated_hour_near
 from cluster.helpers.timestamps import is_unset, unambiguous_seconds_at
 from cluster.payloads.decoded import Value
 from cluster.payloads.degrees import degrees_of
@@ -52,6 +53,7 @@ class ValueMapping:
             self._zone = None if timezone is None else zoneinfo.ZoneInfo(timezone)
         except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
             raise ConfigError(f"timezone {timezone!r} is not a time zone such as Europe/Madrid") from None
+        self.has_local_times = timezone not in (None, "UTC")
         self.sources = sources
         self.position = position
         self._converts_all = numbers is True
@@ -96,6 +98,13 @@ class ValueMapping:
                 converted = None if value is None else self.converted(name, value, path)
                 if converted is not None and (name not in self._numeric or type(converted) in (int, float)):
                     yield path, converted
+
+    def repeated_hour(self, time_s: float, written: Iterable[Any]) -> RepeatedHour | None:
+        """Return the repeated hour near a time that was converted from one of `written`, unless that has a zone."""
+        if self._zone is None or (hour := repeated_hour_near(time_s, self._zone)) is None:
+            return None
+        is_local = any(_seconds(one, None) is None and _seconds(one, self._zone) == time_s for one in written)
+        return hour if is_local else None
 
 
 def values_at(path: str, levels: Mapping[str, str], document: Any, found: dict[str, Value], own: Any) -> list[Any]:

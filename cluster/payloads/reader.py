@@ -14,7 +14,7 @@ the payload, after `topic` and the captured topic levels. Simple JSON takes the 
 through a `Collector`. With `traces`, that also records *copies*: pairs of names that hold the same value.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Annotated, Any, Final, NamedTuple
@@ -24,6 +24,7 @@ from msgspec import Meta
 
 from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_SET
+from cluster.helpers.repeated_hour.messages import LocalReading, MessagePasses
 from cluster.language.mixed import UNLISTED
 from cluster.payloads.decoded import (
     CUT,
@@ -56,7 +57,9 @@ from cluster.payloads.formats import (
     json_lines,
 )
 from cluster.payloads.garbage import without_collections
+from cluster.payloads.mapping import values_at
 from cluster.payloads.positions import COORDINATES
+from cluster.payloads.reading_time import TIME
 from cluster.payloads.rules import AUTO, PayloadRule, TopicMeaning, compile_rules, meaning_of
 from cluster.payloads.senml import is_pack, resolve_pack
 from cluster.payloads.sharing import Described
@@ -143,12 +146,26 @@ def _add_leaves(values: dict[str, Value], members: dict[str, Any], prefix: str) 
     return count
 
 
+def _local_reading(collector: Collector) -> LocalReading | None:
+    if collector.repeated_hour is None or type(at_s := collector.found.get(TIME)) is not float:
+        return None
+    return LocalReading(collector.repeated_hour, at_s, collector.found)
+
+
+def _keep_passes(collectors: list[Collector], earlier: Sequence[Mapping[str, Any]]) -> None:
+    """Give each time in a repeated hour the pass that was chosen when its message was first read."""
+    for collector, attributes in zip(collectors, earlier, strict=False):
+        if (reading := _local_reading(collector)) is not None and attributes.get(TIME) in reading.possible_times_s:
+            collector.found[TIME] = float(attributes[TIME])
+
+
 class PayloadReader:
     """Converts topics and payloads to attributes."""
 
     __slots__ = (
         "_devices",
         "_known",
+        "_passes",
         "_publication_bytes",
         "_rules",
         "_sparkplug_topics",
@@ -167,6 +184,7 @@ class PayloadReader:
         string_bytes: int = STRING_BYTES,
         publication_bytes: int = PUBLICATION_BYTES,
         devices: DeviceTable | None = None,
+        clock: Callable[[], float] | None = None,
     ) -> None:
         """Compile the rules. Raises ConfigError for an invalid one.
 
@@ -174,11 +192,13 @@ class PayloadReader:
             attributes: Maximum number of attributes in a publication.
             string_bytes: Maximum size of a string attribute.
             publication_bytes: Maximum size of an encoded publication, which contains the payload too.
+            clock: Returns the Unix time at which the current message arrived, which dates it in a repeated hour.
         """
         self.attributes_max = attributes
         self.string_bytes = string_bytes
         self._publication_bytes = publication_bytes
         self._devices = [devices]  # in a list, so that `adopt_rules` reaches the readers of all clients
+        self._passes = MessagePasses(clock)
         self.losses = DecodingLosses()
         self.sparkplug = SparkplugDecoder()
         self._sparkplug_topics: set[str] = NO_SET
@@ -245,6 +265,8 @@ class PayloadReader:
             collected = self._collect(message, capacity, splits=splits)
             if len(collected.collectors) == 1:
                 return [self._attributes_of(message, collected)]
+            if meaning.has_local_times:
+                self._choose_passes(message, collected.collectors)
             readings = [one.finish() for one in collected.collectors]
             self._record_losses(message, collected)
         levels = {**meaning.attributes, "topic": topic}  # set last, so that a payload cannot spoof its topic
@@ -315,12 +337,24 @@ class PayloadReader:
 
     def _attributes_of(self, message: _Message, collected: _Collected) -> dict[str, Value]:
         [collector] = collected.collectors
+        if message.meaning.has_local_times:
+            self._choose_passes(message, collected.collectors)
         values = collector.finish()
         if collected.problem or collected.excess or collector.skipped:
             self._record_losses(message, collected)
         values |= message.meaning.attributes
         values["topic"] = message.topic
         return values
+
+    def _choose_passes(self, message: _Message, collectors: list[Collector]) -> None:
+        """Move the times that are in the second pass of a repeated hour. Call it once for a message."""
+        local = [(one, reading) for one in collectors if (reading := _local_reading(one)) is not None]
+        if not local:
+            self._passes.expire()
+            return
+        times_s = self._passes.times_s((message.user, message.topic), [reading for _, reading in local])
+        for (collector, _), time_s in zip(local, times_s, strict=True):
+            collector.found[TIME] = float(time_s)
 
     def may_divide(self, topic: str, payload: bytes) -> bool:
         """Return whether a message may be Sparkplug B with more metrics than a publication has attributes."""
@@ -356,7 +390,13 @@ class PayloadReader:
         return [one | levels for one in parts]
 
     def attributes_again(
-        self, topic: str, payload: bytes, content_type: str | None, user: str, fixed: Mapping[str, Value]
+        self,
+        topic: str,
+        payload: bytes,
+        content_type: str | None,
+        user: str,
+        fixed: Mapping[str, Value],
+        earlier: Sequence[Mapping[str, Any]] = (),
     ) -> dict[str, Value]:
         """Extract a message's attributes again after the publisher's role has rewritten its payload.
 
@@ -364,17 +404,25 @@ class PayloadReader:
 
         Args:
             fixed: The values that the role sets. They select the row of the device table.
+            earlier: The attributes of each reading as first extracted. They show its pass in a repeated hour.
         """
         message = _Message(topic, payload, self.meaning(topic), content_type, user, fixed)
-        [(attributes, _)] = self._read_again(message, splits=False)
+        [(attributes, _)] = self._read_again(message, splits=False, earlier=earlier)
         return attributes
 
     def readings_again(
-        self, topic: str, payload: bytes, content_type: str | None, user: str, fixed: Mapping[str, Value]
+        self,
+        topic: str,
+        payload: bytes,
+        content_type: str | None,
+        user: str,
+        fixed: Mapping[str, Value],
+        earlier: Sequence[Mapping[str, Any]] = (),
     ) -> list[dict[str, Value]]:
         """Like `attributes_again`, but return each reading."""
         message = _Message(topic, payload, self.meaning(topic), content_type, user, fixed)
-        return [attributes for attributes, _ in self._read_again(message, splits=message.meaning.splits(payload))]
+        readings = self._read_again(message, splits=message.meaning.splits(payload), earlier=earlier)
+        return [attributes for attributes, _ in readings]
 
     def describe(self, topic: str, payload: bytes, content_type: str | None = None, user: str = "") -> list[Described]:
         """Like `readings_again`, but also report which names share a value, and what was skipped. This is slow."""
@@ -393,10 +441,11 @@ class PayloadReader:
         return collector.describe(attributes)
 
     def _read_again(
-        self, message: _Message, *, splits: bool, traces: bool = False
+        self, message: _Message, *, splits: bool, traces: bool = False, earlier: Sequence[Mapping[str, Any]] = ()
     ) -> list[tuple[dict[str, Value], Collector]]:
         levels = {**message.meaning.attributes, "topic": message.topic}
         collected = self._collect(message, self.attributes_max - len(levels), splits=splits, traces=traces)
+        _keep_passes(collected.collectors, earlier)
         return [({**one.finish(), **levels}, one) for one in collected.collectors]
 
     def _record_losses(self, message: _Message, collected: _Collected) -> None:
@@ -674,6 +723,9 @@ class PayloadReader:
                     copies += configured_position(collector, meaning, levels, document, reading)
             for name, path, value in copies:
                 added[name] = value
+                if name == TIME and mapping.has_local_times and type(value) is float:
+                    written = values_at(path, levels, document, found, reading)
+                    collector.repeated_hour = mapping.repeated_hour(value, written)
                 if collector.trace is not None:
                     path_below_root = path.removeprefix(".".join((*meaning.root, "")))
                     collector.trace.copied_all([(name, path), (name, path_below_root)])

@@ -71,6 +71,11 @@ class TopicMeaning(msgspec.Struct, frozen=True):
     side: About | None = None
     """The kind of message and its device, on a side topic such as that for commands (`device_messages.py`)."""
 
+    @property
+    def has_local_times(self) -> bool:
+        """Whether a time without a zone is in a zone that may repeat an hour."""
+        return self.mapping is not None and self.mapping.has_local_times
+
     def about(self, payload: bytes) -> About | None:
         """Return the mark of a message on this topic, or None for an ordinary reading."""
         side = self.side

@@ -157,7 +157,7 @@ class PublishingRights:
             and self._is_reading(content.payload, values, payloads.meaning(str(values.get(_TOPIC, ""))))
         )
         if content is not None and not is_derived and not is_reading:  # the attributes could contradict the payload
-            [values] = self._read_again(str(values[_TOPIC]), content, payloads, 1)
+            [values] = self._read_again(str(values[_TOPIC]), content, payloads, [values])
         # `take_content` also removes a malformed content from `values`, although it is still in the publication.
         names = _decode_raw(publication) if has_content and content is None else values
         if not is_mqtt and HIDDEN in "".join(names) and any(name.startswith(HIDDEN) for name in names):
@@ -259,7 +259,7 @@ class PublishingRights:
             content = self._with_set(content, topics, is_contradicted)
             if reads_again and (is_contradicted or not meaning.is_plain):
                 added = {name: one for name, one in values.items() if self._carries and name.startswith(_FORWARDED)}
-                readings = [one | added for one in self._read_again(topic, content, payloads, len(readings))]
+                readings = [one | added for one in self._read_again(topic, content, payloads, readings)]
                 stated = self._stated(content.payload, topics, readings[-1], payloads)
             if differing := self._contradicted(stated, _same_as_text):
                 raise NotPermittedError(f"permission: the message has another {differing[0]}, which cannot be replaced")
@@ -280,12 +280,15 @@ class PublishingRights:
         self._check_readings(values, _unread(stated, readings) if len(readings) > 1 else stated, content)
         return content, readings
 
-    def _read_again(self, topic: str, content: Content, payloads: PayloadReader, count: int) -> list[dict[str, Any]]:
-        """Extract the attributes of a message's `count` readings again after its payload was rewritten.
+    def _read_again(
+        self, topic: str, content: Content, payloads: PayloadReader, earlier: list[dict[str, Any]]
+    ) -> list[dict[str, Any]]:
+        """Extract the attributes of a message's readings again after its payload was rewritten.
 
-        The earlier attributes may be derived from values that the role's `set` has since replaced.
+        The `earlier` attributes may be derived from values that the role's `set` has since replaced.
         """
-        message = topic, content.payload, content.content_type, self._user, self._set
+        count = len(earlier)
+        message = topic, content.payload, content.content_type, self._user, self._set, earlier
         readings = payloads.readings_again(*message)
         if len(readings) != count:
             if count > 1:  # the readings have their sequence numbers already

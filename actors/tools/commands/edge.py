@@ -332,7 +332,7 @@ def _readings(config: Config, text: bytes, topic: str | None) -> list[Reading]:
     if topic is not None:
         if not is_topic(topic):
             raise click.BadParameter(f"{topic!r} is not a topic name", param_hint="--topic")
-        reader = payload_reader(with_devices(config))
+        reader = payload_reader(with_devices(config), time.time)
         decoded = reader.readings(topic, text)
         return [
             Reading(one, Content(payload=reading_payload(one) if len(decoded) > 1 else text), time_us=now_us)

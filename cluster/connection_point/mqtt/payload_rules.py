@@ -1,5 +1,7 @@
 """Builds the MQTT payload reader from the configuration."""
 
+from collections.abc import Callable
+
 import msgspec
 from msgspec.structs import replace
 
@@ -12,8 +14,12 @@ from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 
 
-def payload_reader(config: Config) -> PayloadReader:
-    """Return the reader for the configured rules, devices and limits. Raises ConfigError for an invalid rule."""
+def payload_reader(config: Config, clock: Callable[[], float] | None = None) -> PayloadReader:
+    """Return the reader for the configured rules, devices and limits. Raises ConfigError for an invalid rule.
+
+    Args:
+        clock: Returns the Unix time at which the current message arrived.
+    """
     rules = tuple(PayloadRule(**msgspec.structs.asdict(one)) for one in config.mqtt.payloads)
     devices, limits = config.mqtt.devices, config.client_limits
     if isinstance(devices, str) or (devices is not None and not (devices.key and devices.rows)):
@@ -22,7 +28,7 @@ def payload_reader(config: Config) -> PayloadReader:
     if table is not None and devices is not None and devices.second_key:
         table = table.with_second_key(devices.second_key)
     publication_bytes = MqttSettings(packet_bytes=mqtt_limits(config).packet_bytes).publication_bytes
-    return PayloadReader(rules, limits.attributes, limits.string_bytes, publication_bytes, table)
+    return PayloadReader(rules, limits.attributes, limits.string_bytes, publication_bytes, table, clock)
 
 
 def topic_reader(config: Config) -> PayloadReader:

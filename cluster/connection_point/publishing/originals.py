@@ -58,7 +58,8 @@ def split_message_of(
     if sender is Sender.TRUSTED_FORWARDER:
         readings = _readings_in(published, topic, limits)
     else:
-        readings = payloads.readings_again(topic, content.payload, content.content_type, user, {})
+        earlier = _readings_in(published, topic, limits) if payloads.meaning(topic).has_local_times else ()
+        readings = payloads.readings_again(topic, content.payload, content.content_type, user, {}, earlier)
     if len(readings) < 2 or len(readings) != len(published):
         return b""
     message = split_message(content, topic, readings, limits.string_bytes, payloads.space_bytes(topic, b""))

@@ -7,6 +7,7 @@ import asyncio
 import codecs
 import logging
 import math
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache
 from itertools import islice
@@ -56,7 +57,9 @@ class Publishing:
 
     def __init__(self, config: Config, clients: PublishingClients) -> None:
         self._clients = clients
-        self._reader = cache(lambda preset: payload_reader(_with_preset(config, preset) if preset else config))
+        self._reader = cache(
+            lambda preset: payload_reader(_with_preset(config, preset) if preset else config, time.time)
+        )
         self._packer = AttributePacker()
 
     async def readings(self, _: web.Request, caller: Caller, query: PublishParameters, body: bytes) -> Published:
