@@ -8,17 +8,13 @@ sources. `read` can also use Spark's own Parquet reader, which needs nothing on 
 """
 
 import atexit
-import logging
 from collections.abc import Mapping, Sequence
-from weakref import WeakKeyDictionary
 
 from pyspark.sql import Column, DataFrame, SparkSession
 from pyspark.sql import functions as F
-from pyspark.sql.types import BooleanType
 
 from cluster.client.filters import filter_text
 from cluster.errors import FilterError, SparkError
-from cluster.helpers.installation import source_name
 from cluster.language.filter import FilterLike
 from cluster.language.replay_clauses import Moment, moment_text
 from cluster.output.disk import LocalDisk
@@ -28,14 +24,13 @@ from cluster.spark.filters import filter_column
 from cluster.spark.opening import check_lost, in_period, open_sealed
 from cluster.spark.options import Options, read_options
 from cluster.spark.segments import read_segments
-from cluster.spark.session import register
+from cluster.spark.session import has_package, register
 from cluster.spark.storage import SparkStorage, UnreachableError
 from cluster.spark.versions import check_versions
 from cluster.wire.content import BINARY, CONTENT, PROPERTIES
 from cluster.wire.results import PER_SEPARATOR
 
-_log = logging.getLogger(source_name(__name__))
-_tried: WeakKeyDictionary[SparkSession, bool] = WeakKeyDictionary()  # the cached results of `_runs_source`
+_WITHOUT_SOURCE = "`read` acts as with native=True"
 
 
 def options(columns: Sequence[str] | None, filter: FilterLike | None) -> dict[str, str]:
@@ -81,34 +76,17 @@ def read(
         check_lost(checked, log, slot, 0, slot_state.next)
     storage = SparkStorage(spark, log.disk)
     # The data source streams what Spark's own reader cannot reach, which is better than copying a whole log.
-    if (native and not storage.uses_copies) or not _runs_source(spark):
+    if (native and not storage.uses_copies) or not has_package(spark, _WITHOUT_SOURCE):
         try:
             if storage.uses_copies:
                 atexit.register(storage.close)
             return _native_rows(storage, log, checked, names)
         except UnreachableError:
-            if not _runs_source(spark):
+            if not has_package(spark, _WITHOUT_SOURCE):
                 raise
     # The JVM may have another working directory.
     place = str(log.disk.root.resolve()) if isinstance(log.disk, LocalDisk) else checked.path
     return register(spark).read.format("kittiwake").options(**source_options).load(place)
-
-
-def _runs_source(spark: SparkSession) -> bool:
-    """Return whether the executors can import this package, which the data source needs."""
-    if spark not in _tried:
-        try:
-            is_imported = F.udf(_is_imported, BooleanType(), useArrow=False)
-            _tried[spark] = bool(spark.range(1, numPartitions=1).select(is_imported()).collect())
-        except Exception:  # Py4J's errors and Spark's have no common base class
-            _log.warning("Spark cannot run the `kittiwake` data source, so `read` acts as with native=True")
-            _tried[spark] = False
-    return _tried[spark]
-
-
-def _is_imported() -> bool:
-    """Do nothing. An executor gets only this function's name, and must import the module to call it."""
-    return True
 
 
 def _native_rows(storage: SparkStorage, log: Log, chosen: Options, names: Sequence[str]) -> DataFrame:

@@ -10,6 +10,7 @@ module starts the JVM, it also departs from Spark's defaults in that:
 * local Python workers use this interpreter and this copy of the `cluster` package.
 """
 
+import logging
 import os
 import re
 import sys
@@ -19,14 +20,16 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 import pyspark
 from pyspark import SparkConf, SparkContext
 from pyspark.sql import SparkSession
+from pyspark.sql import functions as F
+from pyspark.sql.types import BooleanType
 
 from cluster.errors import SparkError
-from cluster.helpers.installation import IMPORT_ROOT
+from cluster.helpers.installation import IMPORT_ROOT, source_name
 from cluster.helpers.loopback import is_loopback
 from cluster.helpers.resources import usable_memory, whole_cores
 from cluster.spark.java import find_java, java_home
@@ -47,6 +50,8 @@ SETTINGS_FOR_FEW = {
 """Spark settings for batch queries below FEW_ROWS rows, where code generation takes longer than it saves."""
 
 _registered: WeakSet[SparkSession] = WeakSet()
+_has_package: WeakKeyDictionary[SparkSession, bool] = WeakKeyDictionary()
+_log = logging.getLogger(source_name(__name__))
 
 
 def session(app: str, *, master: str | None = None, java: str | None = None, **conf: object) -> SparkSession:
@@ -100,6 +105,23 @@ def register(spark: SparkSession) -> SparkSession:
 def is_local(spark: SparkSession) -> bool:
     """Return whether the session's tasks run on this machine, in the driver's JVM."""
     return not is_connect(spark) and _is_local(spark.conf.get("spark.master") or "")
+
+
+def has_package(spark: SparkSession, otherwise: str) -> bool:
+    """Return whether the executors can import this package. If not, log once what happens `otherwise`."""
+    if spark not in _has_package:
+        try:
+            is_imported = F.udf(_is_imported, BooleanType(), useArrow=False)
+            _has_package[spark] = bool(spark.range(1, numPartitions=1).select(is_imported()).collect())
+        except Exception:  # Py4J's errors and Spark's have no common base class
+            _log.warning("Spark's executors cannot import Kittiwake, so %s", otherwise)
+            _has_package[spark] = False
+    return _has_package[spark]
+
+
+def _is_imported() -> bool:
+    """Do nothing. An executor gets only this function's name, and must import the module to call it."""
+    return True
 
 
 def is_connect(spark: SparkSession) -> bool:
@@ -156,12 +178,16 @@ def _local_master(heap: str) -> str:
 
 def _configured_master() -> str | None:
     """Return the master that Spark would take from the environment or from spark-defaults.conf."""
-    if found := re.search(r"--master[ =]+['\"]?([^\s'\"]+)", os.environ.get("PYSPARK_SUBMIT_ARGS", "")):
-        return found[1]
+    found = re.search(r"--master[ =]+['\"]?([^\s'\"]+)", os.environ.get("PYSPARK_SUBMIT_ARGS", ""))
+    return found[1] if found else configured("spark.master")
+
+
+def configured(name: str) -> str | None:
+    """Return the value of a setting in spark-defaults.conf."""
     folder = os.environ.get("SPARK_CONF_DIR") or Path(os.environ.get("SPARK_HOME") or pyspark.__path__[0], "conf")
     with suppress(OSError):
         defaults = Path(folder, "spark-defaults.conf").read_text(encoding="utf-8", errors="replace")
-        if found := re.search(r"^\s*spark\.master[\s=:]+(\S+)", defaults, re.MULTILINE):
+        if found := re.search(rf"^\s*{re.escape(name)}[\s=:]+(\S+)", defaults, re.MULTILINE):
             return found[1]
     return None
 

@@ -100,10 +100,10 @@ assert "kittiwake.cluster.client" not in sys.modules
 
 from kittiwake.actors.launch import launch
 from kittiwake.cluster.spark.session import session as function
-from kittiwake.cluster.spark import frames, session
+from kittiwake.cluster.spark import opening, session
 from kittiwake.cluster.client import connect
 assert connect is kittiwake.connect and session is function
-assert frames._log.name == "cluster.spark.frames"
+assert opening._log.name == "cluster.spark.opening"
 print(launch.__module__)
 """
 

@@ -74,7 +74,7 @@ class Lake:
         assert_equals_batch_run(self.log, self.settings)
 
 
-MEASURES = ("readings", "mean", "min", "max", "sum", "first", "last", "increase")
+MEASURES = ("readings", "mean", "min", "max", "sum", "first", "last", "increase", "resets", "strays", "gap_s")
 
 
 def query(url, statement):

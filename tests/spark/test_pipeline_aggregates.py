@@ -1,10 +1,9 @@
-"""The aggregates and their copy in PostgreSQL, compared with a plain model. No test needs a Spark session."""
+"""The aggregates and their copy in PostgreSQL, compared with a plain model. Only one test needs Spark."""
 
 import random
 import secrets
 import subprocess
 import time
-from collections import defaultdict
 from datetime import datetime
 from itertools import pairwise, product
 from pathlib import Path
@@ -23,20 +22,21 @@ from cluster.config import config_from
 from cluster.config.pipeline import TableSettings
 from cluster.errors import ConfigError
 from cluster.output.disk import open_disk
-from cluster.rules.counters import counter_step
-from cluster.spark.pipeline import aggregates, files, scanning, windows
+from cluster.spark.pipeline import aggregates, distributing, files, scanning
 from cluster.spark.pipeline.changes import read_changes
-from cluster.spark.pipeline.columns import FIXED
+from cluster.spark.pipeline.columns import AGGREGATE, FIXED
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.periods import Grid
-from cluster.spark.pipeline.state import CHANGES_MAX, State, add_changes
+from cluster.spark.pipeline.state import CHANGES_MAX, State, add_changes, with_changes
 from tests.spark.support import query
+from tests.support.output.aggregates_model import modelled_windows
 from tests.support.output.pipeline_oracle import rows_of
 
 HOUR, DAY = 3600, 86_400
 T0 = int(time.time()) // DAY * DAY - 10 * DAY
 LENGTHS = {"15m": 900, "1h": HOUR, "1d": DAY}
-MEASURES = ("readings", "min", "max", "sum", "first", "last", "increase")
+MEASURES = ("readings", "min", "max", "sum", "first", "last", "increase", "resets", "strays", "gap_s")
+INCREASE = 2 + MEASURES.index("increase")
 
 
 def arrow(readings):
@@ -47,6 +47,8 @@ def arrow(readings):
 
 
 class Meters:
+    spark = None
+
     def __init__(self, folder, period="1h", **settings):
         self.to, self.period, self.settings = str(folder), period, TableSettings(**{"stamps": "end"} | settings)
         self.source, self.target = (Table(open_disk(folder), name) for name in ("air", f"air_{period}"))
@@ -55,14 +57,20 @@ class Meters:
 
     def load(self, *readings):
         batch = self.source.state.batch + 1
-        file = self.source.write_arrow(arrow(readings).append_column("_batch", [[batch] * len(readings)]))
+        file = self.source.write_arrow(
+            arrow(readings)
+            .append_column("_batch", [[batch] * len(readings)])
+            .append_column("_offset", [[*range(batch * 10**6, batch * 10**6 + len(readings))]])
+        )
         self.source.commit(replace(self.source.state, batch=batch), [file])
         self.update()
 
     def update(self, rows_max=10**6, **settings):
         self.settings = replace(self.settings, **settings)
         for _ in range(200):
-            aggregates.update(self.source, self.target, self.settings, self.period, rows_max, lambda _: None)
+            aggregates.update(
+                self.source, self.target, self.settings, self.period, rows_max, lambda _: None, self.spark
+            )
             if aggregates.is_current(self.source, self.target, self.settings):
                 return
         pytest.fail("the aggregates make no progress")
@@ -82,22 +90,21 @@ class Meters:
         return sorted((one["key"], one["start"].timestamp() - T0, *map(one.get, MEASURES)) for one in rows)
 
     def check(self, quantity="kwh"):
-        groups, latest = defaultdict(list), {}
-        rows = [(one["station"], one["time"], one[quantity]) for one in rows_of(self.to, "air")]
-        for key, at, value in sorted(one for one in rows if None not in one):
-            moment = at.timestamp() - (self.settings.stamps == "end")
-            clock = moment + at.astimezone(ZoneInfo(self.settings.timezone)).utcoffset().total_seconds()
-            groups[key, moment - clock % LENGTHS[self.period] - T0].append(
-                (value, counter_step(latest.get(key), value))
-            )
-            latest[key] = value
-        expected = []
-        for window, pairs in groups.items():
-            values, steps = zip(*pairs, strict=True)
-            expected.append(
-                (*window, len(values), min(values), max(values), sum(values), values[0], values[-1], sum(steps))
-            )
-        assert self.found() == expected
+        rows = sorted(rows_of(self.to, "air"), key=lambda one: (one["_batch"] or 0, one["_offset"] or 0))
+        readings = [
+            (one["station"], one["time"].timestamp(), one[quantity])
+            for one in rows
+            if one["time"] and one[quantity] is not None
+        ]
+
+        def window_of(at):
+            moment = at - (self.settings.stamps == "end")
+            offset_s = datetime.fromtimestamp(at, ZoneInfo(self.settings.timezone)).utcoffset().total_seconds()
+            start = moment - (moment + offset_s) % LENGTHS[self.period]
+            return start, start + LENGTHS[self.period]
+
+        expected = modelled_windows(readings, window_of)
+        assert self.found() == [(key, start - T0, *map(one.get, MEASURES)) for (key, start), one in expected.items()]
 
 
 @pytest.fixture
@@ -116,12 +123,6 @@ def copied(copy, url):
 def execute(url, statements):
     with psycopg.connect(url) as connection:
         connection.execute(statements)
-
-
-def test_a_step_is_that_of_the_rules():
-    pairs = list(product([-100.0, -95.0, -1.0, 0.0, 1.0, 89.0, 90.0, 100.0], repeat=2))
-    before, after = np.array(pairs).T
-    assert list(after - before + windows.resets(before, after)) == [counter_step(*one) for one in pairs]
 
 
 @pytest.mark.parametrize(
@@ -162,14 +163,13 @@ def test_old_changes_are_merged_and_never_lost():
 def test_any_order_gives_the_same_aggregates_as_computing_them_again(tmp_path, monkeypatch, seed):
     if seed % 2:
         monkeypatch.setattr(scanning, "SLICE_CELLS", 100)
-        monkeypatch.setattr(scanning, "PART_WINDOWS", 10)
-        monkeypatch.setattr(aggregates, "PART_WINDOWS", 10)
+        monkeypatch.setattr(scanning, "PART_VALUES", 10)
         monkeypatch.setattr(files, "AGGREGATE_FILE_ROWS", 10)
     rng = random.Random(seed)
     meters = Meters(tmp_path, [*LENGTHS][seed % 3], timezone="Asia/Kolkata", stamps=rng.choice(["start", "end"]))
     for _ in range(10):
         times = [rng.choice([0, 1800, 3 * DAY]) + rng.choice([1, 100, 900, 9000]) * rng.randrange(6) for _ in range(40)]
-        values = [None, -5, 0, 3, 50, 95, 100, 104]
+        values = [None, -5, 0, 3, 50, 95, 100, 100, 100, 101, 101, 104, 2000]
         meters.load(*((rng.choice("aab"), at, rng.choice(values)) for at in times[: rng.choice([1, 3, 40])]))
         meters.check()
     before = read_changes(meters.to, meters.target.name, None).position
@@ -229,9 +229,9 @@ def test_aggregates_outlive_their_rows_and_count_each_reading_once(tmp_path, per
         meters.update(**settings)
         found = meters.found()
         assert found[: len(old)] == old
-        assert (sum(one[2] for one in found), sum(one[-1] for one in found)) == (400, 399)
+        assert (sum(one[2] for one in found), sum(one[INCREASE] for one in found)) == (400, 399)
     meters.load(("a", 1000, 1.5))
-    assert (sum(one[2] for one in meters.found()), sum(one[-1] for one in meters.found())) == (401, 399)
+    assert (sum(one[2] for one in meters.found()), sum(one[INCREASE] for one in meters.found())) == (401, 399)
     meters.source.commit(replace(meters.source.state, expired_us=None, generation="discarded"), [])
     meters.update()
     meters.check()
@@ -247,7 +247,7 @@ def test_retention_and_erasure_reach_postgresql(tmp_path, copy, store_url):
     meters.update(aggregates_retention_s=5 * DAY)
     meters.load(("c", 5, 1))
     assert copied(copy, store_url) == meters.found() == everything[1::2]
-    assert [aggregates.erase(meters.target, "a") for _ in range(2)] == [1, 0]
+    assert [aggregates.erase(meters.target, ["a"]) for _ in range(2)] == [1, 0]
     assert copied(copy, store_url) == meters.found() == everything[3:]
 
 
@@ -258,14 +258,9 @@ def test_released_tables_gain_the_columns_and_publish_nothing_again(tmp_path, co
     subprocess.run(["tar", "xf", archive, "-C", tmp_path], check=True)
     meters = Meters(tmp_path / "lake", timezone="Europe/Madrid", fallback=False)
     assert copied(copy, store_url) == meters.found()
-    execute(store_url, "ALTER TABLE kittiwake_aggregates DROP first, DROP last, DROP increase")
+    execute(store_url, "ALTER TABLE kittiwake_aggregates DROP first, DROP last, DROP increase, DROP resets, DROP gap_s")
     before = read_changes(meters.to, "air_1h", None).position
-    released = rows_of(meters.to, "air_1h")
     meters.update(publish=True)
-    assert rows_of(meters.to, "air_1h") == released
-    if is_owner:
-        meters.source.commit(replace(meters.source.state, generation="rebuilt"), [])
-    meters.update(publish=is_owner)
     meters.check("no2")
     assert not list(read_changes(meters.to, "air_1h", before)._replace(replaced_us=None).batches())
     if not is_owner:
@@ -314,11 +309,11 @@ def test_timestamps_of_sparks_default_type_are_read(tmp_path):
 def test_a_small_round_reads_and_writes_little_of_an_old_table(tmp_path, monkeypatch):
     meters = Meters(tmp_path)
     meters.load(*((f"s{key}", 5 - hour * HOUR, hour % 7) for key in range(50) for hour in range(1, 900)))
-    meters.load(("s0", 5, 1))
-    meters.load(("s0", HOUR + 5, 1))
+    for hour in range(5):  # a counter's steps depend on the windows before them
+        meters.load(("s0", hour * HOUR + 5, 1), ("new", 5, 1))
     opened, plain = [], Table.open
     monkeypatch.setattr(Table, "open", lambda table, file: opened.append(file.rows) or plain(table, file))
-    for hour in range(2, 14):
+    for hour in range(5, 17):
         for second in (10, 30, 20):
             before = set(meters.target.files())
             meters.load(("s0", hour * HOUR + second, 100 - second), (f"new{hour}", hour * HOUR + second, 1))
@@ -326,6 +321,92 @@ def test_a_small_round_reads_and_writes_little_of_an_old_table(tmp_path, monkeyp
     assert max(opened) < files.OPEN_FILE_ROWS
     assert len(meters.target.files()) <= files.MERGED_FILES + 2
     meters.check()
+
+
+def test_the_reading_that_was_accepted_last_wins_unless_it_is_dated_by_its_arrival(tmp_path):
+    meters = Meters(tmp_path)
+    meters.source.add_columns({"wh": "double", "edge.time": "double"})
+    at_us = (T0 + 600) * 10**6
+    rows = [
+        {"station": "corrected", "_accepted": at_us + 9, "_offset": 0, "kwh": 1.0},
+        {"station": "corrected", "_accepted": at_us + 8, "_offset": 1, "kwh": 2.0, "wh": 7.0},
+        *({"station": "one batch", "_accepted": at_us + 8, "_offset": one, "kwh": 10.0 - one} for one in (3, 2)),
+        *({"station": "undated", "_accepted": at_us, "kwh": one} for one in (1.0, 2.0)),
+        *(
+            {"station": "gateway", "_accepted": at_us + 10**6, "edge.time": T0 + 600.0, "kwh": one}
+            for one in (3.0, 4.0)
+        ),
+    ]
+    names = ("station", "_accepted", "_offset", "kwh", "wh", "edge.time")
+    columns = {name: [one.get(name) for one in rows] for name in names}
+    fixed = {name: [value] * len(rows) for name, value in (("time", at_us), ("_slot", 0), ("_batch", 1))}
+    meters.source.commit(replace(meters.source.state, batch=1), [meters.source.write_arrow(pa.table(columns | fixed))])
+    meters.update()
+    assert {(one["key"], one["quantity"]): one["sum"] for one in rows_of(meters.to, "air_1h")} == {
+        ("corrected", "kwh"): 1,
+        ("corrected", "wh"): 7,
+        ("one batch", "kwh"): 7,
+        ("undated", "kwh"): 3,
+        ("gateway", "kwh"): 7,
+    }
+
+
+def test_a_file_that_is_sent_again_does_not_double_windows_whose_rows_have_expired(tmp_path, caplog):
+    meters, readings = Meters(tmp_path, "1d"), [("a", HOUR * (one + 1), one) for one in range(24)]
+    meters.load(*readings[:12])
+    meters.source.commit(replace(meters.source.state, expired_us=(T0 + DAY) * 10**6 + 1), [], meters.source.files())
+    meters.load(*readings)
+    assert meters.found() == [("a", 0, 24, 0, 23, 276, 0, 23, 23, 0, 0, HOUR)]
+    assert "12 readings repeat" in caplog.text
+
+
+def test_a_backlog_and_a_change_of_one_key_leave_the_files_of_other_keys_alone(tmp_path, monkeypatch):
+    monkeypatch.setattr(files, "AGGREGATE_FILE_ROWS", 100)
+    meters = Meters(tmp_path)
+    meters.load(*((f"s{key}", hour * HOUR + 5, hour) for key in range(40) for hour in range(26)))
+    before = set(meters.target.files())
+    meters.load(*(("s20", hour * HOUR + 5, 2 * hour) for hour in range(12)))
+    meters.other().delete("station = 's20' AND kwh = 6")
+    meters.source.refresh()
+    meters.source.commit(with_changes(meters.source.state, meters.source.changed_ranges(), ["s20"]), [])
+    meters.update()
+    meters.check()
+    assert 0 < len(before - set(meters.target.files())) <= 3 < len(before) // 2
+
+
+def test_windows_of_format_2_are_corrected_or_keep_their_increase_if_their_rows_have_expired(tmp_path):
+    meters = Meters(tmp_path, stamps="start")
+    meters.load(("a", DAY + 5, 200), ("a", DAY + 6, 201), ("a", DAY + 7, 0), ("a", DAY + 8, 202))
+    meters.source.commit(replace(meters.source.state, expired_us=(T0 + DAY) * 10**6), [])
+    times = [pa.array([(T0 + one) * 10**6, (T0 + DAY + one) * 10**6], pa.timestamp("us", "UTC")) for one in (0, 5, 8)]
+    released = {
+        "key": ["a", "a"], "quantity": ["kwh", "kwh"], "readings": [4, 4], "version": [1, 1],
+        **dict(zip(("start", "_first_time", "_last_time"), times, strict=True)),
+        "mean": [175.0, 150.75], "min": [1.0, 0.0], "max": [300.0, 202.0], "sum": [700.0, 603.0],
+        "first": [200.0, 200.0], "last": [199.0, 202.0], "increase": [299.0, 204.0], "_resets": [300.0, 201.0],
+    }
+    columns = {name: AGGREGATE.get(name, "double") for name in released}
+    file = meters.target.write_arrow(pa.table(released))
+    meters.target.reset(columns, replace(meters.target.state, format=2), added=[file])
+    meters.target.close()
+    meters.update()
+    assert [one[INCREASE:] for one in meters.found()] == [(299, None, None, None), (3, 0, 1, DAY - 3)]
+
+
+@pytest.mark.slow
+def test_the_executors_compute_the_same_windows_as_the_driver(spark, tmp_path, monkeypatch):
+    monkeypatch.setattr(distributing, "TASK_ROWS", 10)
+    monkeypatch.setattr(distributing, "whole_cores", lambda: 3)
+    in_driver, plain = [], distributing.Computation.run
+    monkeypatch.setattr(distributing.Computation, "run", lambda self: in_driver.append(self) or plain(self))
+    meters, rng = Meters(tmp_path), random.Random(1)
+    meters.spark = spark
+    for keys in ("abcdefgh", "abcdefgh", "abc"):  # the last round's tasks share files with keys that do not change
+        meters.load(*((rng.choice(keys), 900 * rng.randrange(30), rng.choice([0, 99, 100])) for _ in range(100)))
+        meters.check()
+    meters.update(rows_max=10, timezone="Asia/Kolkata")
+    meters.check()
+    assert not in_driver
 
 
 def test_a_released_table_keeps_its_utc_hours(tmp_path):

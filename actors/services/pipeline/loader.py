@@ -83,11 +83,12 @@ class Loader:
                 self._pause_after_failure()
 
     def _start_spark(self) -> SparkSession:
-        from cluster.spark.pipeline.tuning import SESSION
+        from cluster.spark.pipeline.tuning import session_settings
         from cluster.spark.session import session
 
         self._keys = s3_keys(self.config)
-        return session(f"kittiwake-{self.config.name}", master=settings_of(self.config).spark, **SESSION)
+        master = settings_of(self.config).spark
+        return session(f"kittiwake-{self.config.name}", master=master, **session_settings(master))
 
     def _is_usable(self, spark: SparkSession) -> bool:
         # In the driver and in each executor, Hadoop's S3 client keeps its first keys until the JVM ends.

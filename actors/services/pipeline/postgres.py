@@ -31,15 +31,19 @@ CREATE TABLE IF NOT EXISTS kittiwake_positions (
 CREATE TABLE IF NOT EXISTS kittiwake_aggregates (
     source text, key text NOT NULL, quantity text NOT NULL, start timestamptz, readings bigint NOT NULL,
     mean float8, min float8, max float8, sum float8, series bytea, first float8, last float8, increase float8,
+    resets bigint, strays bigint, gap_s float8,
     PRIMARY KEY (source, start, series)
 );
 UPDATE kittiwake_positions SET generation = ''"""
 """`series` is a hash of the key and the quantity, which may be too long for an index or contain null characters."""
-_MEASURES, _NEWER = ("mean", "min", "max", "sum"), ("first", "last", "increase")  # older tables lack _NEWER
-_EXTEND = (
-    f"ALTER TABLE kittiwake_aggregates {', '.join(f'ADD IF NOT EXISTS {one} float8' for one in _NEWER)}; "
-    "UPDATE kittiwake_positions SET generation = ''"
-)
+_MEASURES = {
+    **dict.fromkeys(("mean", "min", "max", "sum", "first", "last", "increase"), "float8"),
+    "resets": "bigint",
+    "strays": "bigint",
+    "gap_s": "float8",
+}
+"""The types of the columns. A table that an earlier release has created lacks the last ones."""
+_EXTEND = "ALTER TABLE kittiwake_aggregates {additions}; UPDATE kittiwake_positions SET generation = ''"
 _LOCK = """
 INSERT INTO kittiwake_positions AS stored (source) VALUES (%s)
 ON CONFLICT (source) DO UPDATE SET version = stored.version RETURNING location, table_id, generation, version"""
@@ -111,23 +115,26 @@ class PostgresCopy:
         elif changes.replaced_us:
             connection.execute(_DELETE, (name, *(one / 10**6 for one in changes.replaced_us)))
         updates = ", ".join(f"{one} = excluded.{one}" for one in measures)
-        upsert = _UPSERT.format(names=", ".join(measures), arrays="%b::float8[], " * len(measures), updates=updates)
+        arrays = "".join(f"%b::{_MEASURES[one]}[], " for one in measures)
+        upsert = _UPSERT.format(names=", ".join(measures), arrays=arrays, updates=updates)
         for batch in changes.batches():
             connection.execute(upsert, (name, *_arrays(batch, measures)))
         connection.execute(_STORE, (changes.position.generation, changes.position.version, name))
 
     def _measures(self, connection: PrimaryConnection) -> tuple[str, ...]:
-        """Add the columns that a table from version 0.15 or earlier lacks, and return those to fill."""
-        if {one.name for one in connection.execute(_SAMPLE, ("",)).description or ()}.issuperset(_NEWER):
-            return _MEASURES + _NEWER
-        if self._may_alter:
+        """Add the columns that the table lacks, if this user may, and return those to fill."""
+        present = {one.name for one in connection.execute(_SAMPLE, ("",)).description or ()}
+        missing = [one for one in _MEASURES if one not in present]
+        if missing and self._may_alter:
+            extend = _EXTEND.format(additions=", ".join(f"ADD IF NOT EXISTS {one} {_MEASURES[one]}" for one in missing))
             try:
                 with connection.transaction():
-                    connection.execute(_EXTEND)
+                    connection.execute(extend)
+                missing = []
             except psycopg.errors.InsufficientPrivilege:
                 self._may_alter = False
-                log.warning("PostgreSQL gets no first, last and increase until the table's owner runs: %s", _EXTEND)
-        return _MEASURES + _NEWER if self._may_alter else _MEASURES
+                log.warning("PostgreSQL gets no %s until the table's owner runs: %s", ", ".join(missing), extend)
+        return tuple(one for one in _MEASURES if one not in missing)
 
 
 def table_id(to: str, name: str) -> str:

@@ -15,13 +15,22 @@
     restoring   converts a table's rows back to the log's rows
     quantities  finds the readings in a table's rows
     tuning      the settings of Spark and its JVM
-    aggregates  keeps a table's aggregates equal to those of its rows
-    periods     divides time into windows
-    windows     the arithmetic of aggregates
-    scanning    computes aggregates from a table's files
-    draft       changes the files of a table of aggregates
     delta       commits to a Delta table, and deletes its unused files
+    folder      reads and writes a table's files with PyArrow
     features    names the features of a Delta table that the pipeline cannot honour
 
-`state`, `columns` and `files` are pure.
+The aggregates:
+
+    aggregates    keeps a table's aggregates equal to those of its rows
+    distributing  runs large work on the executors
+    computing     computes the windows that a round changes
+    scanning      reads the readings of a table's files, without repeats
+    draft         changes the files of a table of aggregates
+    stored        converts between their rows and windows
+    windows       the arithmetic of aggregates
+    series        selects and numbers keys and quantities
+    periods       divides time into windows
+    arrays        shared NumPy and Arrow idioms
+
+`state`, `columns`, `files` and `windows` are pure.
 """

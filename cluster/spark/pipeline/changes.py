@@ -11,10 +11,10 @@ import pyarrow.parquet as pq
 from deltalake.exceptions import DeltaError
 
 from cluster.output.disk import Disk, open_disk
+from cluster.spark.pipeline.arrays import ARROW_TYPES, integers
 from cluster.spark.pipeline.columns import AGGREGATE, START, VERSION
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.periods import BEGIN_US, END_US
-from cluster.spark.pipeline.scanning import ARROW_TYPES, integers
 
 BATCH_ROWS = 8_192
 _ALL_ROWS = -1  # lower than every version

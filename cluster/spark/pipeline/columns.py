@@ -24,6 +24,9 @@ TEXT_MAP = "map<string,string>"
 _ORIGIN = {"_publisher": "string", "_accepted": "timestamp", "_slot": "integer", "_offset": "long", BATCH: "long"}
 FIXED: Columns = {TIME: "timestamp", **_ORIGIN, RESCUED: TEXT_MAP}
 REJECTED: Columns = {TIME: "timestamp", **_ORIGIN, "expectation": "string", "attributes": "string"}
+ACCEPTED_ORDER = ("_accepted", "_slot", "_offset", BATCH)
+"""The columns that order rows by their acceptance."""
+EDGES = ("first", *(f"_value_{place}" for place in range(2, 8)), "last")
 AGGREGATE: Columns = {
     "key": "string",
     "quantity": "string",
@@ -31,9 +34,14 @@ AGGREGATE: Columns = {
     "readings": "long",
     **dict.fromkeys(("mean", "min", "max", "sum"), "double"),
     VERSION: "long",
-    **dict.fromkeys(("first", "last", "increase", "_resets"), "double"),
+    **dict.fromkeys(("first", "last", "increase"), "double"),
+    **dict.fromkeys(("resets", "strays"), "long"),
+    "gap_s": "double",
     **dict.fromkeys(("_first_time", "_last_time"), "timestamp"),
+    **dict.fromkeys(("_inner_increase", "_inner_gap_s", *EDGES[1:-1]), "double"),
+    **dict.fromkeys(("_inner_resets", "_inner_strays"), "long"),
 }
+"""`windows.py` explains the internal columns, whose names start with an underscore."""
 
 ATTRIBUTES_MAX = 500  # beyond this many columns, new attributes are stored as text in RESCUED
 NUMBERS_MAX = 1000

@@ -11,8 +11,7 @@ import os
 import re
 import secrets
 import time
-import uuid
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 from urllib.parse import unquote
 
@@ -28,13 +27,14 @@ from pyspark.sql import DataFrame
 from pyspark.sql.types import StructField, StructType
 
 from cluster.errors import SparkError, newer_format
-from cluster.helpers.files import exists, sync_file, sync_folder
+from cluster.helpers.files import sync_file, sync_folder
 from cluster.output.disk import LocalDisk
 from cluster.output.remote_disk import RemoteDisk
 from cluster.payloads.reading_time import YEAR_1_S
-from cluster.spark.pipeline.columns import BATCH, FIXED, START, TEXT_MAP, TIME, VERSION, Columns
+from cluster.spark.pipeline.columns import BATCH, FIXED, TEXT_MAP, Columns
 from cluster.spark.pipeline.features import unwritable_features
 from cluster.spark.pipeline.files import DataFile
+from cluster.spark.pipeline.folder import DATA_FOLDER, Folder, statistics_columns
 from cluster.spark.pipeline.state import FORMAT, State, upgraded
 from cluster.spark.retention import RETENTIONS, corrected_retentions
 from cluster.spark.storage import PART_NAME, SparkStorage, delta_location
@@ -57,8 +57,7 @@ ROW_GROUP_BYTES = 4 * 2**20
 _UNBOUNDED = (-(2**63), 2**63 - 1)  # the range of a column without statistics
 _RANDOM_BITS = 28
 """The name of a copy has the version and these bits, so that the loser of a race does not replace the winner's."""
-_FOLDER = "data-"
-_OWN_FILE = re.compile(rf"{_FOLDER}[0-9a-f]{{16}}/(_temporary/.+|\.?{PART_NAME}(\.crc)?)")
+_OWN_FILE = re.compile(rf"{DATA_FOLDER}[0-9a-f]{{16}}/(_temporary/.+|\.?{PART_NAME}(\.crc)?)")
 _COMMIT_DRAFT = re.compile(rf"_delta_log/(0+\.json#\d+|_commit_.+\.tmp.*)|{COPIES}/\d+")
 _WRITING: dict[str, Any] = {
     "compression": "zstd",
@@ -78,12 +77,11 @@ class ForeignTableError(SparkError):
     """The pipeline has never written to this Delta table."""
 
 
-class Table:
+class Table(Folder):
     """One version of a Delta table, which changes only through `refresh` and its own commits."""
 
     def __init__(self, lake: LocalDisk | RemoteDisk, name: str) -> None:
-        self.lake = lake  # the folder or bucket with all tables
-        self.name = name
+        super().__init__(lake, name)
         self.version = -1  # -1 while no version is loaded
         self.columns: Columns = {}
         self._state: State | None = None
@@ -187,7 +185,7 @@ class Table:
 
     def write(self, storage: SparkStorage, rows: DataFrame) -> list[DataFile]:
         """Write files into a new folder of the table, without committing them."""
-        folder = f"{self.name}/{_FOLDER}{secrets.token_hex(8)}"
+        folder = f"{self.name}/{DATA_FOLDER}{secrets.token_hex(8)}"
         written = storage.write(rows, folder, maxRecordsPerFile=0, **_WRITING)
         files, now_ms = [], time.time_ns() // 10**6
         for path, size, footer in written:
@@ -195,30 +193,11 @@ class Table:
                 self.lake.remove(path)
                 continue
             paths = [footer.schema.column(one).path for one in range(footer.num_columns)]
-            indexes = map(paths.index, _statistics_columns(paths))
+            indexes = map(paths.index, statistics_columns(paths))
             (times_us, serials), nulls = zip(*(_range_and_nulls(footer, index) for index in indexes), strict=True)
             inside = path.removeprefix(f"{self.name}/")
             files.append(DataFile(inside, size, footer.num_rows, now_ms, times_us, serials, nulls))
         return files
-
-    def open(self, file: DataFile) -> pq.ParquetFile:
-        path = f"{self.lake.root}/{self.name}/{file.path}"
-        system = self.lake.system if isinstance(self.lake, RemoteDisk) else None
-        return pq.ParquetFile(
-            path, filesystem=system, coerce_int96_timestamp_unit="us", page_checksum_verification=True
-        )
-
-    def write_arrow(self, rows: pa.Table) -> DataFile:
-        """Write one file from the driver, without committing it."""
-        path, sink = f"{_FOLDER}{secrets.token_hex(8)}/part-0-{uuid.uuid4()}-c0.zstd.parquet", pa.BufferOutputStream()
-        texts = [one.name for one in rows.schema if one.type == pa.string()]
-        pq.write_table(
-            rows, sink, compression="zstd", use_dictionary=texts, store_schema=False, write_page_checksum=True
-        )
-        self._write_file(path, data := sink.getvalue().to_pybytes())
-        ranged = (rows[one].cast(pa.int64()).to_numpy() for one in _statistics_columns(self.columns))
-        times_us, serials = ((int(column.min()), int(column.max())) for column in ranged)
-        return DataFile(path, len(data), len(rows), time.time_ns() // 10**6, times_us, serials)
 
     def reset(
         self, columns: Columns, state: State, pending: Sequence[DataFile] = (), added: Sequence[DataFile] = ()
@@ -293,7 +272,7 @@ class Table:
             if _OWN_FILE.fullmatch(path):  # deltalake lists every file that the table does not use
                 self.lake.remove(f"{self.name}/{path}")
         if isinstance(self.lake, LocalDisk):
-            for top in (self.lake.root / self.name).glob(f"{_FOLDER}{'[0-9a-f]' * 16}"):
+            for top in (self.lake.root / self.name).glob(f"{DATA_FOLDER}{'[0-9a-f]' * 16}"):
                 with contextlib.suppress(OSError):  # it is not empty
                     if top.stat().st_mtime < time.time() - KEPT_HOURS * 3600:
                         for folder, _, _ in os.walk(top, topdown=False):
@@ -332,21 +311,6 @@ class Table:
         number = version << _RANDOM_BITS | secrets.randbits(_RANDOM_BITS)
         self._write_file(f"{COPIES}/{number}", state)
         return number
-
-    def _write_file(self, path: str, data: bytes) -> None:
-        if isinstance(self.lake, RemoteDisk):
-            self.lake.upload(f"{self.name}/{path}", data)
-            return
-        # `LocalDisk` would create a private folder, which the VACUUM of another account cannot list.
-        folder = (full := self.lake.root / self.name / path).parent
-        if not exists(folder):
-            folder.mkdir(exist_ok=True)
-            sync_folder(folder.parent)
-        with open(full, "xb") as file:
-            file.write(data)
-            file.flush()
-            sync_file(file.fileno())
-        sync_folder(folder)
 
     def _read_state(self, version: int, copy: int | None) -> Any:
         with contextlib.suppress(FileNotFoundError):
@@ -390,7 +354,7 @@ class Table:
         return [AddAction(one.path, one.size, {}, one.written_ms, changes_data, self._statistics(one)) for one in files]
 
     def _statistics(self, file: DataFile) -> str:
-        timed, serial = _statistics_columns(self.columns)
+        timed, serial = statistics_columns(self.columns)
         lows: dict[str, object] = {serial: file.serials[0]}
         highs: dict[str, object] = {serial: file.last_serial}
         if file.first_us >= YEAR_1_S * 10**6:
@@ -415,12 +379,8 @@ class Table:
         return Schema.from_json(msgspec.json.encode(self._schema(columns)).decode())
 
 
-def _statistics_columns(columns: Collection[str]) -> tuple[str, str]:
-    return (TIME, BATCH) if BATCH in columns else (START, VERSION)
-
-
 def _properties(columns: Columns) -> dict[str, str]:
-    return PROPERTIES | {"delta.dataSkippingStatsColumns": ",".join(_statistics_columns(columns))}
+    return PROPERTIES | {"delta.dataSkippingStatsColumns": ",".join(statistics_columns(columns))}
 
 
 def _list_files(delta: DeltaTable, columns: Columns) -> list[DataFile]:
@@ -435,7 +395,7 @@ def _list_files(delta: DeltaTable, columns: Columns) -> list[DataFile]:
 
     paths = map(unquote, actions["path"].to_pylist())
     numbers = (actions[one].fill_null(0).to_pylist() for one in ("size_bytes", "num_records", "modification_time"))
-    times_us, serials = map(ranges, _statistics_columns(columns))
+    times_us, serials = map(ranges, statistics_columns(columns))
     if BATCH in columns:  # other programs round the maximum down to milliseconds
         times_us = [(low, min(high + 999, _UNBOUNDED[1])) for low, high in times_us]
     return list(map(DataFile, paths, *numbers, times_us, serials, strict=True))

@@ -1,185 +1,275 @@
 """Prepares the next version of a table of aggregates, and rewrites only the files whose windows change.
 
-`put` and `delete` write new files, which readers see only after `commit`. A window's `increase` includes the step from
-the previous window of its series (see `windows.py`), so storing one window can also change the next.
+`put` and `delete` write new files, which readers see only after the caller has committed them. A window's `increase`
+depends on its neighbours (see `windows.py`), so storing one window can also change those.
+
+A change of a few keys reads only the files that have them. A large change is written in the order of its keys, so that
+each key is in few files.
 """
 
 import math
-from collections.abc import Collection, Sequence
-from weakref import WeakKeyDictionary
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
+from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
-from msgspec.structs import replace
+import pyarrow.compute as pc
 
 from cluster.spark.pipeline import files
+from cluster.spark.pipeline.arrays import Flags, Integers, integers, is_in, run_starts
 from cluster.spark.pipeline.columns import AGGREGATE, START, VERSION
-from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.files import DataFile
-from cluster.spark.pipeline.periods import END_US, Integers
-from cluster.spark.pipeline.scanning import ARROW_TYPES, distinct, integers
-from cluster.spark.pipeline.state import State, add_changes
-from cluster.spark.pipeline.windows import (
-    NONE,
-    NUMBERS,
-    Series,
-    Windows,
-    aligned,
-    among,
-    blank,
-    differ,
-    is_format_1,
-    is_in,
-    run_starts,
-    set_mean_and_increase,
-    union,
-)
+from cluster.spark.pipeline.folder import Folder
+from cluster.spark.pipeline.periods import END_US, Grid
+from cluster.spark.pipeline.series import Keys, Series
+from cluster.spark.pipeline.stored import conformed, rows_of, windows_of
+from cluster.spark.pipeline.windows import COUNTED, NONE, NUMBERS, Reach, Windows, reach, settle, union
 
 CACHED_FILES = 24
-_NEXT, _PREVIOUS = 1, -1
-_FORMAT_2_COLUMNS = ("first", "last", "increase", "_first_time", "_last_time", "_resets")
-"""The columns that format 1 lacks. They stay null in a window whose rows were deleted before the upgrade."""
-_SERIES_IN: WeakKeyDictionary[Table, dict[DataFile, Integers]] = WeakKeyDictionary()
-"""Hashes of the series in each file seen so far. Without them, every new device would cause a search of all files."""
+INDEXED_FILES = 20_000
+
+_PUBLIC = [name for name in NUMBERS if not name.startswith("_") and name not in (START, VERSION)]
+_INTERNAL = [name for name in NUMBERS if name.startswith("_")]
+_SUMS = ("sum", "mean", "increase", "_inner_increase")
+_key_hashes: dict[str, Integers] = {}
+"""The keys of each file seen lately, by its unique path. Without them, every new device would cause a read of all."""
+
+
+class Target(NamedTuple):
+    """The version of a table of aggregates that a draft starts from."""
+
+    folder: Folder
+    files: Sequence[DataFile]
+    version: int
 
 
 class Draft:
-    def __init__(self, table: Table, *, expires: bool = False) -> None:
-        self._expires = expires  # whether the table has a retention
-        self.table = table
-        self.files = table.files()  # the files of the next version
+    """The next version of the windows of some keys.
+
+    Args:
+        keys: The draft sees only these keys. If it replaces a file that also has others, their windows are missing
+            from `files` until `keep` has copied them.
+        expires: Whether the table has a retention.
+    """
+
+    def __init__(self, target: Target, grid: Grid, keys: Keys | None = None, *, expires: bool = False) -> None:
+        self.files = list(target.files)
         self.series = Series()
-        self._replaced: list[tuple[int, int]] = []  # the time ranges with changes that no row's `version` shows
-        self._cached: dict[DataFile, Windows] = {}  # the contents of recently read files
-        known = _SERIES_IN.get(table, {})
-        self._series_in = _SERIES_IN[table] = {one: known[one] for one in self.files if one in known}
+        self.replaced: list[tuple[int, int]] = []  # the time ranges with changes that no row's `version` shows
+        self._folder, self._version = target.folder, target.version + 1
+        self._keys, self._expires = keys or Keys(), expires
+        self._end_of = cache(lambda start: grid.ceiling(start + 1))
+        self._cached: dict[DataFile, pa.Table] = {}  # the rows of recently read files
 
     def find(self, wanted: Windows) -> Windows:
-        return union(*(one[among(one, wanted)] for one in map(self._read, self._files_with(wanted))))
+        search = _Search(self.series, wanted)
+        found = union(*(self._load(one, search) for one in self._files_with(wanted)))
+        return found.where(found.among(wanted))
 
-    def between(self, low: int, high: int) -> Windows:
-        found = (self._read(one) for one in self.files if one.first_us < high and low <= one.last_us)
-        return union(*(one[(low <= one[START]) & (one[START] < high)] for one in found))
+    def between(self, low: int, high: int, keys: Keys) -> Iterator[Windows]:
+        """Yield the windows that start in a range of time, one file at a time."""
+        for file in [one for one in self.files if one.first_us < high and low <= one.last_us]:
+            rows = self._read(file)
+            starts = integers(rows[START])
+            rows = rows.filter((low <= starts) & (starts < high) & keys.select(rows["key"]))
+            yield union(windows_of(rows, self.series))
 
     def put(self, windows: Windows, gone: Windows = NONE) -> None:
-        """Store and delete windows, and correct the increase of those that follow them."""
-        touched = union(windows, gone)
-        windows = union(windows, self._neighbours(touched, gone, _NEXT))  # their increase may change
-        chain = union(windows, self._neighbours(touched, gone, _PREVIOUS))  # these only supply their last value
-        set_mean_and_increase(chain)
-        new, old = chain[among(chain, windows)], aligned(self.find(windows), windows)
-        if self._expires:  # the oldest window of a series keeps the step from its expired predecessor
-            is_oldest = run_starts(chain["series"])[among(chain, windows)] & ~np.isin(new["series"], gone["series"])
-            step = old["increase"] - (old["_resets"] - old["first"] + old["last"])
-            new["increase"] += np.nan_to_num(step) * is_oldest
-        has_other_values = differ(new, old, ("readings", "min", "max", "sum"))
-        is_changed = has_other_values | differ(new, old, self.table.columns.keys() & _FORMAT_2_COLUMNS)
-        # A row with a new version is published again, so rows whose new columns an upgrade fills keep their version.
-        is_upgraded = is_changed & ~has_other_values & is_format_1(old)
-        new[VERSION] = np.where(is_upgraded, old[VERSION], self.table.version + 1)
-        self._record_replaced(union(gone, new[is_upgraded]))
+        """Store and delete windows, and correct the public columns of their neighbours."""
+        if not len(touched := union(windows, gone)):
+            return
+        search = _Search(self.series, touched)
+        stored, chain, is_affected = self._with_neighbours(windows, gone, search)
+        self._settle(chain)
+        if self._expires:
+            self._keep_expired_steps(chain, stored)
+        new = chain.where(is_affected)
+        is_changed = self._set_versions(new, stored.aligned(new))
+        self._record_replaced(gone[START])
         if is_changed.any() or len(gone):
-            self._rewrite(new[is_changed], gone)
+            self._rewrite(new.where(is_changed), gone, search)
 
-    def delete(self, before_us: int = END_US, keys: Collection[str] | None = None) -> int:
-        """Delete the windows that start before a time, of some keys or of all, and return their number."""
-        count = 0
+    def delete(self, keys: Keys, before_us: int = END_US) -> int:
+        """Delete the windows of some keys that start before a time, and return their number."""
+        count, hashes = 0, None if keys.only is None else _hashes(keys.only.to_pylist())
         for file in [one for one in self.files if one.first_us < before_us]:
-            names, indexes = self.series.names(windows := self._read(file))
-            is_gone = np.array([keys is None or one in keys for one, _ in names], bool)[indexes]
-            is_gone &= windows[START] < before_us
-            if is_gone.any():
+            if hashes is not None and not self._has_any(file, hashes):
+                continue
+            rows = self._read(file)
+            starts = integers(rows[START])
+            if np.any(is_gone := keys.select(rows["key"]) & (starts < before_us)):
                 count += int(is_gone.sum())
-                self._record_replaced(windows[is_gone])
-                self._write(windows[~is_gone], [file])
+                self._record_replaced(starts[is_gone])
+                self._write(rows.filter(~is_gone), [file])
         return count
 
-    def commit(self, state: State) -> None:
-        old, new = set(self.table.files()), set(self.files)
-        state = replace(state, changes=add_changes(state.changes, self.table.version + 1, self._replaced))
-        if old != new or state != self.table.state or self.table.is_foreign:
-            self.table.commit(state, list(new - old), list(old - new))
+    def keep(self, file: DataFile, selections: Sequence[Keys]) -> None:
+        """Copy the windows of some keys from a file that the draft of other keys has replaced."""
+        names = self._read_keys(file)
+        if any(one.select(names).any() for one in selections):
+            rows = self._read(file)
+            self._write(rows.filter(np.any([one.select(rows["key"]) for one in selections], axis=0)))
 
-    def _record_replaced(self, windows: Windows) -> None:
-        if len(windows):
-            self._replaced.append((int(windows[START].min()), int(windows[START].max())))
+    def _with_neighbours(self, windows: Windows, gone: Windows, search: _Search) -> tuple[Windows, Windows, Flags]:
+        """Read files until no other can have a neighbour of the touched windows.
+
+        Returns the stored windows, the chain that results from the change, and which of its windows are affected.
+        """
+        starts, wanted = np.unique(search.touched[START]), self._files_with(search.touched)
+        unread = deque(sorted(set(self.files) - set(wanted), key=lambda one: _distance(one, starts)))
+        stored, rows_read = NONE, 0
+        while True:
+            stored = union(stored, *(self._load(one, search) for one in wanted))
+            chain = union(windows, stored.without(gone))
+            needed = reach(chain, search.touched)
+            # Each pass reads about as much as all before it, so that a long search takes few passes.
+            rows_read += files.rows_in(wanted)
+            wanted = []
+            while unread and (not wanted or files.rows_in([*wanted, unread[0]]) <= rows_read):
+                # A file that is not needed now is never needed, because further windows only narrow the ranges.
+                if self._may_have(file := unread.popleft(), needed, search):
+                    wanted.append(file)
+            if not wanted:
+                return stored, chain.copy(), needed.is_affected
+
+    def _may_have(self, file: DataFile, needed: Reach, search: _Search) -> bool:
+        series = needed.series[(needed.lows < file.last_us) & (file.first_us < needed.highs)]
+        return len(series) > 0 and self._has_any(file, search.hashes_of(series))
+
+    def _settle(self, chain: Windows) -> None:
+        starts, indexes = np.unique(chain[START], return_inverse=True)
+        settle(chain, np.array([self._end_of(one) for one in starts.tolist()], np.int64)[indexes])
+
+    def _keep_expired_steps(self, chain: Windows, stored: Windows) -> None:
+        """Let the oldest window of a series keep what it has counted from a predecessor that has expired since."""
+        alone = stored.copy()
+        self._settle(alone)
+        oldest = chain.where(run_starts(chain["series"]))
+        was_oldest = run_starts(stored["series"]) & stored.among(oldest)
+        at = np.searchsorted(chain["id"], stored["id"][was_oldest])
+        for name in COUNTED:
+            chain[name][at] += np.nan_to_num(stored[name] - alone[name])[was_oldest]
+        inherited_gaps = np.where(stored["gap_s"] > alone["gap_s"], stored["gap_s"], 0)
+        chain["gap_s"][at] = np.maximum(chain["gap_s"][at], inherited_gaps[was_oldest])
+
+    def _set_versions(self, new: Windows, old: Windows) -> Flags:
+        """Give the windows with other public values the next version, and mark those that must be written."""
+        has_other_values = np.zeros(len(new), np.bool_)
+        is_filled = np.zeros(len(new), np.bool_)
+        for name in _PUBLIC:
+            differs, was_null = _differ(new, old, name), np.isnan(old[name])
+            has_other_values |= differs & ~was_null
+            is_filled |= differs & was_null
+        # A row with a new version is published again, so rows whose new columns an upgrade fills keep their version.
+        new[VERSION] = np.where(has_other_values, self._version, old[VERSION])
+        self._record_replaced(new[START][is_filled & ~has_other_values])
+        is_changed = has_other_values | is_filled
+        for name in () if is_changed.all() else _INTERNAL:
+            is_changed |= _differ(new, old, name)
+        return is_changed
+
+    def _record_replaced(self, starts: Integers) -> None:
+        if len(starts):
+            self.replaced.append((int(starts.min()), int(starts.max())))
 
     def _files_with(self, windows: Windows) -> list[DataFile]:
         return files.with_windows(self.files, np.unique(windows[START]).tolist())
 
-    def _neighbours(self, windows: Windows, gone: Windows, side: int) -> Windows:
-        """Return each window's stored successor (_NEXT) or predecessor (_PREVIOUS) with the same key and quantity."""
-        names, indexes = self.series.names(windows)
-        # Multiplying times by `side` turns the search for a predecessor into one for a successor. `best` is the start
-        # of the nearest neighbour so far, and a file is read only if it may hold a nearer one.
-        hashes, starts = _hashes(names)[indexes], side * windows[START]
-        neighbours, best = np.empty_like(windows), np.full(len(windows), END_US)
-        for file in sorted(self.files, key=lambda one: min(side * one.first_us, side * one.last_us)):
-            near, far = sorted((side * file.first_us, side * file.last_us))
-            todo = np.flatnonzero((starts < far) & (near < best))
-            if not len(todo) or (file in self._series_in and not is_in(hashes[todo], self._series_in[file]).any()):
-                continue
-            stored = self._read(file)
-            if len(stored := stored[~among(stored, gone)] if len(gone) else stored):
-                ids, stored_ids = windows["id"][todo], stored["id"]  # ids sort by series, and then by start
-                at = np.searchsorted(stored_ids, ids + 1) if side == _NEXT else np.searchsorted(stored_ids, ids) - 1
-                match = stored.take(at, mode="clip")
-                is_nearer = (starts[todo] < side * match[START]) & (side * match[START] < best[todo])
-                is_nearer &= match["series"] == windows["series"][todo]
-                neighbours[todo[is_nearer]], best[todo[is_nearer]] = match[is_nearer], side * match[START][is_nearer]
-        return union(neighbours[best < END_US])
-
-    def _rewrite(self, changed: Windows, gone: Windows) -> None:
+    def _rewrite(self, changed: Windows, gone: Windows, search: _Search) -> None:
         # The windows of the latest periods are "open": they will probably change again, so they get small files. Two
         # periods count as open, because devices' clocks differ a little.
-        touched = union(changed, gone)
-        open_starts = np.unique(changed[START])[-2:].tolist()
-        is_open = np.isin(changed[START], open_starts)
-        opened = [changed[is_open]]
-        for file in self._files_with(touched):
-            stored = self._read(file)
-            kept = stored[~among(stored, touched)]
-            is_small_and_open = file.rows < files.OPEN_FILE_ROWS // 2 and file.last_us in open_starts
-            if len(kept) < len(stored) or is_small_and_open:
-                opened.append(kept[np.isin(kept[START], open_starts)])
-                self._write(kept[~np.isin(kept[START], open_starts)], [file])
-        self._write(changed[~is_open])
+        open_starts = np.unique(changed[START])[-2:]
+        is_open = is_in(changed[START], open_starts)
+        opened = [rows_of(changed.where(is_open), self.series)]
+        for file in self._files_with(union(changed, gone)):
+            ids, indexes = search.loaded.get(file, (NONE["id"], NONE["id"]))
+            outdated = indexes[is_in(ids, changed["id"]) | is_in(ids, gone["id"])]
+            if len(outdated) or (file.rows < files.OPEN_FILE_ROWS // 2 and file.last_us in open_starts):
+                rows = self._read(file)
+                is_kept = np.ones(len(rows), np.bool_)
+                is_kept[outdated] = False
+                # A backlog's last windows are not open for the other keys, so a large file is not cut into small ones.
+                moves = is_in(integers(rows[START]), open_starts) & (open_starts[-1:] >= file.last_us).any()
+                opened.append(rows.filter(is_kept & moves))
+                self._write(rows.filter(is_kept & ~moves), [file])
+        self._write(rows_of(changed.where(~is_open), self.series))
         # These files grow with the size of the change, and one call writes about eight of them at most.
-        self._write(union(*opened), rows_max=max(files.OPEN_FILE_ROWS, 8 * len(changed), sum(map(len, opened)) // 8))
+        rows = pa.concat_tables(opened)
+        rows = rows.take(np.argsort(integers(rows[START]), kind="stable"))
+        self._write(rows, rows_max=max(files.OPEN_FILE_ROWS, 8 * len(changed), len(rows) // 8))
         while small := files.aggregates_to_merge([one for one in self.files if one.last_us not in open_starts]):
-            self._write(union(*map(self._read, small)), small)
+            self._write(pa.concat_tables(map(self._read, small)), small)
 
-    def _read(self, file: DataFile) -> Windows:
+    def _load(self, file: DataFile, search: _Search) -> Windows:
+        """Return a file's windows of the keys that are searched for."""
+        if not self._has_any(file, search.hashes):
+            return NONE
+        rows = self._read(file)
+        indexes = np.flatnonzero(search.keys.select(rows["key"]))
+        windows = windows_of(rows.take(indexes), self.series)
+        search.loaded[file] = windows["id"], indexes
+        return windows
+
+    def _has_any(self, file: DataFile, hashes: Integers) -> bool:
+        if (known := _key_hashes.get(file.path)) is None:
+            if len(_key_hashes) >= INDEXED_FILES:
+                del _key_hashes[next(iter(_key_hashes))]
+            known = _key_hashes[file.path] = np.sort(_hashes(self._read_keys(file).to_pylist()))
+        return bool(is_in(hashes, known).any())
+
+    def _read_keys(self, file: DataFile) -> pa.Array:
+        with self._folder.open(file) as parquet:
+            return pc.unique(parquet.read(["key"], use_threads=False)["key"].cast(pa.string()))
+
+    def _read(self, file: DataFile) -> pa.Table:
         if file not in self._cached:
-            with self.table.open(file) as parquet:
-                rows = parquet.read(use_threads=False)
-            rows = {
-                name: rows[name].cast(ARROW_TYPES[AGGREGATE[name]]) for name in AGGREGATE.keys() & rows.schema.names
-            }
-            found, indexes = distinct(pa.table(rows), ("key", "quantity"))
-            names = [(one["key"], one["quantity"]) for one in found]
-            windows = blank(self.series.number(names)[indexes], integers(rows[START]))
-            for name, kind in NUMBERS.items():
-                column = rows.get(name, pa.nulls(len(windows), pa.float64()))
-                windows[name] = np.asarray(column) if kind == "f8" else integers(column)
+            with self._folder.open(file) as parquet:
+                rows = conformed(parquet.read(use_threads=False))
             if len(self._cached) == CACHED_FILES:
                 del self._cached[next(iter(self._cached))]
-            self._cached[file], self._series_in[file] = union(windows), np.sort(_hashes(names))
+            is_own = self._keys.select(rows["key"])
+            self._cached[file] = rows if is_own.all() else rows.filter(is_own)
         return self._cached[file]
 
-    def _write(self, windows: Windows, replaced: Sequence[DataFile] = (), rows_max: float = np.inf) -> None:
+    def _write(self, rows: pa.Table, replaced: Sequence[DataFile] = (), rows_max: float = np.inf) -> None:
+        assert rows.column_names == list(AGGREGATE)
         self.files = [one for one in self.files if one not in replaced]
-        count = math.ceil(len(windows) / min(rows_max, files.AGGREGATE_FILE_ROWS))
-        for part in np.array_split(windows.take(np.argsort(windows[START], kind="stable")), count) if count else ():
-            names, indexes = self.series.names(part)
-            keys, quantities = (pa.array(one, pa.string()).take(indexes) for one in zip(*names, strict=True))
-            columns, is_unknown = {"key": keys, "quantity": quantities}, is_format_1(part)
-            for name in (one for one in NUMBERS if one in self.table.columns):
-                is_null = is_unknown & (name in _FORMAT_2_COLUMNS)
-                columns[name] = pa.array(part[name], ARROW_TYPES[AGGREGATE[name]], is_null)
-            self.files.append(file := self.table.write_arrow(pa.table(columns)))
-            self._series_in[file] = np.sort(_hashes(names))
+        if count := math.ceil(len(rows) / min(rows_max, files.AGGREGATE_FILE_ROWS)):
+            size = math.ceil(len(rows) / count)
+            self.files += [self._folder.write_arrow(rows.slice(first, size)) for first in range(0, len(rows), size)]
 
 
-def _hashes(names: Sequence[tuple[str, str]]) -> Integers:
+class _Search:
+    """The keys of some windows, and where their stored windows have been found."""
+
+    def __init__(self, series: Series, touched: Windows) -> None:
+        self.touched = touched
+        self._series = touched["series"][run_starts(touched["series"])]
+        names, self._key_indexes = series.keys.distinct(series.key_of(self._series))
+        self.keys, self.hashes = Keys().among(names), _hashes(names)
+        self.loaded: dict[DataFile, tuple[Integers, Integers]] = {}
+        """The ids of the windows that each file has of these keys, and their indexes among its rows."""
+
+    def hashes_of(self, series: Integers) -> Integers:
+        return self.hashes[self._key_indexes[np.searchsorted(self._series, series)]]
+
+
+def _hashes(names: Iterable[str]) -> Integers:
     return np.array([hash(one) >> 32 for one in names], np.int32)
+
+
+def _distance(file: DataFile, starts: Integers) -> int:
+    """Return the time between a file's windows and the nearest of some sorted starts."""
+    at = int(np.searchsorted(starts, file.first_us))
+    return min(max(file.first_us - one, one - file.last_us, 0) for one in starts[max(at - 1, 0) : at + 1].tolist())
+
+
+def _differ(one: Windows, other: Windows, name: str) -> Flags:
+    """Compare a field, apart from the rounding of sums, which depends on the batches."""
+    these, those = one[name], other[name]
+    differs = (these != those) & ~(np.isnan(these) & np.isnan(those))
+    if name in _SUMS:
+        differs &= ~(np.abs(these - those) <= 1e-13 * np.abs(those))
+    return np.asarray(differs)

@@ -7,16 +7,14 @@ from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 import numpy as np
-from numpy.typing import NDArray
 
 from cluster.config.pipeline import TableSettings
 from cluster.payloads.reading_time import YEAR_1_S
+from cluster.spark.pipeline.arrays import Integers
 
 SECOND_US, MINUTE_US, HOUR_US, DAY_US = (seconds * 10**6 for seconds in (1, 60, 3600, 86_400))
 BEGIN_US, END_US = YEAR_1_S * SECOND_US, 253_402_300_800 * SECOND_US
 """The years 1 to 9999, to which Python's timestamps are limited."""
-
-Integers = NDArray[np.int64]
 
 
 class Grid(NamedTuple):

@@ -14,8 +14,10 @@ import pyarrow.compute as pc
 from cluster.config.pipeline import TableSettings
 from cluster.payloads.device_messages import FALLBACKS
 from cluster.payloads.presets import CLOCKS
+from cluster.payloads.reading_time import EDGE_TIME, OFFSET_MAX_S, ORIGIN_TIME, TIME_OFFSET
 from cluster.spark.numerals import DECIMAL, IDENTIFIER
-from cluster.spark.pipeline.columns import BATCH, DERIVED, FIXED, RESCUED, Sources
+from cluster.spark.pipeline.arrays import Flags, integers
+from cluster.spark.pipeline.columns import BATCH, DERIVED, FIXED, RESCUED, TIME, Sources
 from cluster.spark.pipeline.state import State
 from cluster.spark.pipeline.typed import reading_columns
 
@@ -36,8 +38,8 @@ def quantities(rows: pa.Table, state: State, table: TableSettings) -> Iterator[t
             if name in CLOCKS and name not in table.columns and not state.is_released:
                 # A row with both `station` and `device` is from a payload preset, which uses this value as its time.
                 is_reading &= ~(_has(stored.get("station", []), indexes) & _has(stored.get("device", []), indexes))
-            has_single, is_named = is_single[indexes], named[indexes] == name
-            is_reading[has_single] = is_named[has_single]  # such a row has only its named quantity
+            has_single = is_single[indexes]
+            is_reading[has_single] = named[indexes[has_single]] == name  # such a row has only its named quantity
             if name in state.corrected and BATCH in rows.column_names:
                 # Skip the raw value in the batches in which a derived column replaces it: [start, stop, ...].
                 batches = np.asarray(rows[BATCH].fill_null(0))[indexes]
@@ -50,6 +52,25 @@ def quantities(rows: pa.Table, state: State, table: TableSettings) -> Iterator[t
             indexes, firsts = np.unique(indexes[finite], return_index=True)  # of a row's values, the first counts
             if len(indexes):
                 yield name, indexes, numbers[finite[firsts]]
+
+
+def is_dated_by_arrival(rows: pa.Table, sources: Sources) -> Flags:
+    """Mark the rows whose time is not the device's own, but when a broker accepted them (`reading_time_s`)."""
+    if not {"_accepted", "_slot"} <= set(rows.column_names):  # only rows from the matched output can be
+        return np.zeros(len(rows), np.bool_)
+    stored = _values_by_attribute(rows, sources)
+
+    def seconds(name: str) -> Numbers:
+        numbers = np.full(len(rows), np.nan)
+        for indexes, values in stored.get(name, ()):
+            numbers[indexes] = _numbers(values)
+        return numbers
+
+    offsets_s = seconds(TIME_OFFSET)
+    sent_us = integers(rows[TIME]) - 1e6 * np.where((offsets_s > -OFFSET_MAX_S) & (offsets_s < 0), offsets_s, 0)
+    arrivals_us = np.array([integers(rows["_accepted"]), 1e6 * seconds(EDGE_TIME), 1e6 * seconds(ORIGIN_TIME)])
+    is_arrival = np.any(np.abs(arrivals_us - sent_us) <= 1, axis=0)  # the times are rounded to microseconds
+    return np.asarray(is_arrival & np.asarray(rows["_slot"].is_valid()))
 
 
 def _named_quantities(stored: Stored, attribute: str, count: int) -> tuple[np.ndarray, np.ndarray]:

@@ -97,9 +97,10 @@ class Pipeline:
 
         def aggregate() -> None:
             settings = settings_for(self._table, table, configured)
+            rows_max = 2 * self._batch_rows
             for period in settings.every:
                 target = self._table(aggregate_name(name, period))
-                attempt(aggregates.update, table, target, settings, period, 2 * self._batch_rows, self._report)
+                attempt(aggregates.update, table, target, settings, period, rows_max, self._report, self._spark)
 
         is_vacuum_due = time.monotonic() - self._vacuumed_s.get(name, -VACUUM_S) >= VACUUM_S
         if not attempt(self._load, table, rejected, configured, aggregate):

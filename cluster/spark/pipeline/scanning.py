@@ -1,68 +1,88 @@
-"""Computes the aggregates of a table's rows in the driver, one time slice after another to bound the memory.
+"""Reads the readings of a table's rows, one time slice after another to bound the memory.
 
-A slice can end inside a window. That window is held back, and merged with its remainder from the next slice. For the
-terms, see `windows.py` (series) and `periods.py` (moment).
+A reading is identified by its series (`series.py`) and the device's own time. Of those with one identity, only the one
+that was accepted last counts. A slice has all rows of its times, so it can decide that by itself.
 """
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Any
+from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+import pyarrow.parquet as pq
 
 from cluster.config.pipeline import TableSettings
 from cluster.payloads.device_messages import FALLBACKS, device_name
-from cluster.spark.pipeline.columns import BATCH, FIXED, RESCUED, START, TEXT_MAP, TIME
-from cluster.spark.pipeline.delta import Table
-from cluster.spark.pipeline.periods import Grid, Integers
-from cluster.spark.pipeline.quantities import quantities
-from cluster.spark.pipeline.windows import NONE, Series, Windows, blank, merged, run_starts, summarise, union
+from cluster.spark.pipeline.arrays import ARROW_TYPES, Integers, distinct, integers, run_starts
+from cluster.spark.pipeline.columns import ACCEPTED_ORDER, BATCH, RESCUED, TIME, Columns
+from cluster.spark.pipeline.files import DataFile
+from cluster.spark.pipeline.folder import Folder
+from cluster.spark.pipeline.periods import Grid
+from cluster.spark.pipeline.quantities import is_dated_by_arrival, quantities
+from cluster.spark.pipeline.series import Keys, Series
+from cluster.spark.pipeline.state import State
+from cluster.spark.pipeline.windows import Readings
 
-SLICE_CELLS = 12_000_000  # the rows times columns that are in memory at once
-PART_WINDOWS = 200_000  # about how many windows `scan` yields at a time
-ARROW_TYPES = {
-    "string": pa.string(),
-    "double": pa.float64(),
-    "long": pa.int64(),
-    "timestamp": pa.timestamp("us", "UTC"),
-    TEXT_MAP: pa.map_(pa.string(), pa.string()),
-}
-_UNUSED = FIXED.keys() - {TIME, BATCH, RESCUED}
+SLICE_CELLS = 16_000_000  # the rows times columns that are in memory at once
+PART_VALUES = 200_000  # about how many readings a part of a slice has
+SAMPLED_FILES = 16
+_KEY = " key"  # a temporary column, whose name no table's column can have
+
+
+class Source(NamedTuple):
+    """A version of a table of rows."""
+
+    folder: Folder
+    files: Sequence[DataFile]
+    columns: Columns
+    state: State
+    settings: TableSettings
+
+
+class Slice(NamedTuple):
+    parts: Iterator[Readings]
+    """The slice's readings. Those of one key are in one part."""
+    end: int
+    """The moment (`periods.py`) before which all rows have been read."""
 
 
 @dataclass
 class Scanner:
-    table: Table
-    settings: TableSettings
+    source: Source
     grid: Grid
     series: Series
     report_progress: Callable[[], None]
     rows_read: int = 0
 
-    def scan(self, spans: Sequence[int], after: float = -np.inf, upto: float = np.inf) -> Iterator[tuple[Windows, int]]:
-        """Yield the aggregates in parts, each with the moment up to which the parts are complete.
+    def scan(self, spans: Sequence[int], keys: Keys, after: float = -np.inf, upto: float = np.inf) -> Iterator[Slice]:
+        """Yield the readings of some keys in the order of time.
 
         Args:
             spans: The moments to read, in ascending order: a start, its exclusive end, the next start, and so on.
             after, upto: Only the rows with `after < _batch <= upto` count.
         """
-        low, unfinished = spans[0], NONE
+        low = spans[0]
         while low < spans[-1]:
             self.report_progress()
-            rows, low = self._read_slice(np.maximum(spans, low), after, upto)
-            for part, end in self._aggregate(rows, low) if rows else [(NONE, low)]:
-                windows = merged(unfinished, part)
-                border = end if end == spans[-1] else self.grid.floor(end)
-                unfinished = windows[windows[START] >= border]
-                yield windows[windows[START] < border], border
+            rows, low = self._read_slice(np.maximum(spans, low), keys, after, upto)
+            yield Slice(self._parts(rows) if rows else iter(()), low)
 
-    def _read_slice(self, spans: Integers, after: float, upto: float) -> tuple[pa.Table | None, int]:
+    def sample_keys(self, files: Sequence[DataFile]) -> pa.ChunkedArray:
+        """Return the keys of the rows in a few row groups."""
+        samples = []
+        for place, file in enumerate(files[:: len(files) // SAMPLED_FILES + 1]):
+            with self.source.folder.open(file) as parquet:
+                names = [one for one in self._schema(parquet).names if self._may_name_device(one)]
+                samples += self._keys(parquet.read_row_group(place % parquet.num_row_groups, names)).chunks
+        return pa.chunked_array(samples, pa.string())
+
+    def _read_slice(self, spans: Integers, keys: Keys, after: float, upto: float) -> tuple[pa.Table | None, int]:
         """Read the earliest rows in `spans`, up to about SLICE_CELLS values. Return them and their exclusive end."""
         parts, names, cells_max = [], set(), SLICE_CELLS
-        for rows in self._read(spans, after, upto):
+        for rows in self._read(spans, keys, after, upto):
             parts.append(rows)
             names.update(rows.column_names)
             if sum(map(len, parts)) * len(names) > cells_max:
@@ -75,100 +95,131 @@ class Scanner:
         self.rows_read += sum(map(len, parts))
         return pa.concat_tables(parts, promote_options="default") if parts else None, int(spans[-1])
 
-    def _read(self, spans: Integers, after: float, upto: float) -> Iterator[pa.Table]:
+    def _read(self, spans: Integers, keys: Keys, after: float, upto: float) -> Iterator[pa.Table]:
         def is_wanted(first_us: int, last_us: int) -> bool:
             first, last = self.grid.moments(np.array([first_us, last_us]))
             # Other programs round the maximum down to milliseconds.
             return bool(np.any(np.maximum(spans[::2], first) < np.minimum(spans[1::2], last + 1000)))
 
-        columns = self.table.columns
-        for file in sorted(self.table.files(), key=lambda one: one.times_us):
+        for file in sorted(self.source.files, key=lambda one: one.times_us):
             if file.last_serial <= after or not is_wanted(*file.times_us):
                 continue
-            with self.table.open(file) as parquet:
-                file_schema = parquet.schema_arrow
-                names = [one for one in file_schema.names if columns.get(one) in ARROW_TYPES and one not in _UNUSED]
-                schema = pa.schema((one, ARROW_TYPES[columns[one]]) for one in names)
-                for group in range(parquet.num_row_groups if TIME in names else 0):
-                    times = parquet.read_row_group(group, [TIME])[TIME].drop_null()
+            with self.source.folder.open(file) as parquet:
+                schema = self._schema(parquet)
+                for group in range(parquet.num_row_groups if TIME in schema.names else 0):
+                    if not self._may_have_keys(parquet, group, keys):
+                        continue
+                    times = parquet.read_row_group(group, [TIME], use_threads=False)[TIME].drop_null()
                     times = integers(times.cast(ARROW_TYPES["timestamp"], safe=False))
                     if not len(times) or not is_wanted(int(times.min()), int(times.max())):
                         continue
-                    batch_rows = SLICE_CELLS // 8 // len(names) + 1  # an eighth of a slice, to limit the overshoot
-                    for batch in parquet.iter_batches(batch_rows, [group], names, use_threads=False):
-                        rows = pa.table(batch).select(names).cast(schema, safe=False)
-                        batches = integers(rows[BATCH]) if BATCH in names else 0
+                    batch_rows = SLICE_CELLS // 8 // len(schema) + 1  # an eighth of a slice, to limit the overshoot
+                    for batch in parquet.iter_batches(batch_rows, [group], schema.names, use_threads=False):
+                        rows = pa.table(batch).select(schema.names).cast(schema, safe=False)
+                        batches = integers(rows[BATCH]) if BATCH in schema.names else 0
                         # `spans` alternates starts and ends, so an odd insertion point is inside a span.
                         inside = np.searchsorted(spans, self.grid.moments(integers(rows[TIME])), "right") % 2 == 1
                         inside &= rows[TIME].is_valid().to_numpy() & (after < batches) & (batches <= upto)
+                        rows = rows.append_column(_KEY, self._keys(rows))
+                        inside &= keys.select(rows[_KEY])
                         yield rows if inside.all() else rows.filter(inside)
 
-    def _aggregate(self, rows: pa.Table, end: int) -> Iterator[tuple[Windows, int]]:
-        """Yield the windows of a slice in parts, each with its exclusive end.
+    def _schema(self, parquet: pq.ParquetFile) -> pa.Schema:
+        """Return the columns of a file that the aggregates need."""
+        kinds = {name: self.source.columns.get(name, "") for name in parquet.schema_arrow.names if name != "_publisher"}
+        return pa.schema((name, ARROW_TYPES[kind]) for name, kind in kinds.items() if kind in ARROW_TYPES)
 
-        The rows are sorted once for all quantities, by window, device and time. A row's *rank* is its position in that
-        order, and ties share the lowest: a device's times 5, 7, 7, 9 have the ranks 0, 1, 1, 3. A reading is then the
-        complex number (rank, value), because NumPy sorts such nearly ordered pairs in linear time.
-        """
-        times = integers(rows[TIME])
-        names, keys = self._devices(rows)
-        starts = self.grid.starts(self.grid.moments(times))
-        order = np.lexsort((times, keys, starts))
-        times, keys, starts = times[order], keys[order], starts[order]
-        is_first = run_starts(starts, keys)
-        groups = np.cumsum(is_first, dtype=np.int64)  # the rows of one window and device share a number
-        ranks = np.maximum.accumulate(np.arange(len(rows)) * (is_first | run_starts(times)))
-        positions = np.argsort(order)  # where the sort has put each row
-        readings = {}
-        for quantity, row_indexes, values in quantities(rows, self.table.state, self.settings):
-            if 8 * len(row_indexes) > len(rows):  # for a rare quantity, sorting costs less than a pass over all rows
-                ordered = np.full(len(rows), np.nan)
-                ordered[positions[row_indexes]] = values
-                pairs = (ranks + 1j * ordered)[~np.isnan(ordered)]
-            else:
-                pairs = ranks[positions[row_indexes]] + 1j * values
-            readings[quantity] = np.sort(pairs, kind="stable")
-        # Yield about PART_WINDOWS windows at a time, and cut only where a period starts.
-        borders = np.unique(starts[is_first][:: PART_WINDOWS // (len(readings) + 1) + 1]).tolist()
-        for span in pairwise([*borders, end]):
-            parts = []
-            rank_bounds = np.searchsorted(starts, span) - 0.5  # between two ranks, so that the values do not matter
-            for quantity, pairs in readings.items():
-                if len(chunk := pairs[slice(*np.searchsorted(pairs, rank_bounds))]):
-                    at = chunk.real.astype(np.int64)  # each reading's index in the sorted arrays
-                    firsts = np.flatnonzero(run_starts(groups[at]))  # each window's first reading
-                    devices, device_of_window = np.unique(keys[at[firsts]], return_inverse=True)
-                    series = self.series.number((names[one], quantity) for one in devices.tolist())[device_of_window]
-                    parts.append(summarise(blank(series, starts[at[firsts]]), firsts, times[at], chunk.imag))
-            yield union(*parts), span[1]
+    def _may_have_keys(self, parquet: pq.ParquetFile, group: int, keys: Keys) -> bool:
+        """Consult a row group's statistics, which helps once its rows are merged, and thus sorted by key."""
+        paths, key = parquet.reader.column_paths, list(self.source.settings.keys)
+        if len(key) > 1 or key not in paths:
+            return True
+        found = parquet.metadata.row_group(group).column(paths.index(key)).statistics
+        names_all_rows = found is not None and found.has_min_max and found.null_count == 0 and found.min != ""
+        return not (names_all_rows and isinstance(found.min, str)) or keys.overlaps(found.min, found.max)
 
-    def _devices(self, rows: pa.Table) -> tuple[list[str], Integers]:
-        """Return the names of the devices, and each row's index in that list."""
-        keys, fallback, sources = self.settings.keys, self.settings.fallback is not False, self.table.state.sources
-        for name in {*keys, *FALLBACKS} if RESCUED in rows.column_names else ():
+    def _may_name_device(self, column: str) -> bool:
+        attribute = self.source.state.sources.get(column, column)
+        return column == RESCUED or attribute in self.source.settings.keys + FALLBACKS
+
+    def _keys(self, rows: pa.Table) -> pa.ChunkedArray:
+        """Return the name of each row's device, or empty text."""
+        settings, sources = self.source.settings, self.source.state.sources
+        if len(settings.keys) == 1 and settings.keys[0] in rows.column_names:
+            column = rows[settings.keys[0]]
+            if column.type == pa.string() and pc.all(pc.not_equal(column, ""), skip_nulls=False).as_py():
+                return column
+        naming = [one for one in rows.column_names if one != RESCUED and self._may_name_device(one)]
+        for name in {*settings.keys, *FALLBACKS} if RESCUED in rows.column_names else ():
             rescued, sources = pc.map_lookup(rows[RESCUED], name, "first"), sources | {f"rescued {name}": name}
             if rescued.null_count < len(rows):  # a boolean names no device
                 rows = rows.add_column(0, f"rescued {name}", pc.replace_substring_regex(rescued, "^(true|false)$", ""))
-        key_columns = [one for one in rows.column_names if sources.get(one, one) in keys + FALLBACKS]
-        combinations, combination_of_row = distinct(rows, key_columns)
-        names: dict[str, int] = {}
-        device_indexes = []
+                naming.insert(0, f"rescued {name}")
+        combinations, combination_of_row = distinct(rows, naming)
+        names = []
         for row in combinations:
             attributes = {sources.get(column, column): value for column, value in row.items() if value is not None}
-            device_indexes.append(names.setdefault(device_name(attributes, keys, fallback=fallback) or "", len(names)))
-        return list(names), np.array(device_indexes)[combination_of_row]
+            names.append(device_name(attributes, settings.keys, fallback=settings.fallback is not False) or "")
+        return pa.chunked_array([pa.array(names, pa.string()).take(combination_of_row)])
+
+    def _parts(self, rows: pa.Table) -> Iterator[Readings]:
+        """Sort the rows by key and time once for all quantities, and yield the readings of a few keys at a time."""
+        encoded = rows[_KEY].combine_chunks().dictionary_encode()
+        alphabetical = np.asarray(pc.sort_indices(encoded.dictionary))
+        key_numbers = self.series.keys.number(encoded.dictionary.take(alphabetical).to_pylist())
+        ranks = np.argsort(alphabetical).astype(np.min_scalar_type(len(alphabetical)))[np.asarray(encoded.indices)]
+        rows = rows.drop_columns([_KEY]).combine_chunks()
+        times = integers(rows[TIME])
+        starts = self.grid.starts(self.grid.moments(times))
+        order = np.lexsort((times, ranks))
+        keys = key_numbers[ranks[order]]
+        identities = self._order_repeats(rows, order, run_starts(keys, times[order]))
+
+        values = sum(len(rows) - one.null_count for one in rows.columns if one.type == pa.float64())
+        part_rows = max(len(rows) * PART_VALUES // max(values, len(rows)), 1)
+        key_firsts = np.flatnonzero(run_starts(keys))
+        cuts = key_firsts[run_starts(key_firsts // part_rows)]
+        for first, stop in pairwise([*cuts.tolist(), len(rows)]):
+            at = order[first:stop]
+            part = _SortedRows(keys[first:stop], starts[at], times[at], identities[first:stop])
+            if (readings := self._readings(rows.take(at), part)) is not None:
+                yield readings
+
+    def _order_repeats(self, rows: pa.Table, order: Integers, is_new_time: np.ndarray) -> Integers:
+        """Sort the rows with one key and time by their acceptance, in `order`. Return the identity of each.
+
+        Rows that are dated by their arrival go first, and each has an identity of its own.
+        """
+        tied = np.flatnonzero(~is_new_time | ~np.roll(is_new_time, -1))
+        repeats = rows.take(order[tied])
+        is_separate = is_dated_by_arrival(repeats, self.source.state.sources)
+        accepted = [integers(repeats[name]) for name in reversed(ACCEPTED_ORDER) if name in rows.column_names]
+        resorted = np.lexsort((*accepted, ~is_separate, np.cumsum(is_new_time)[tied]))
+        order[tied] = order[tied][resorted]
+        is_new_identity = np.append(is_new_time, True)
+        is_new_identity[tied[is_separate[resorted]] + 1] = True
+        return np.cumsum(is_new_identity[:-1], dtype=np.int64)
+
+    def _readings(self, rows: pa.Table, part: _SortedRows) -> Readings | None:
+        names, indexes, values = [], [], []
+        for quantity, at, numbers in quantities(rows, self.source.state, self.source.settings):
+            is_latest = np.roll(run_starts(part.identities[at]), -1)
+            names.append(quantity)
+            indexes.append(at[is_latest])
+            values.append(numbers[is_latest])
+        if not names:
+            return None
+        at = np.concatenate(indexes)
+        keys, quantity_numbers = part.keys[at], np.repeat(self.series.quantities.number(names), [*map(len, indexes)])
+        is_first = run_starts(keys, quantity_numbers)
+        series = self.series.number(keys[is_first], quantity_numbers[is_first])[np.cumsum(is_first) - 1]
+        return Readings(series, part.starts[at], part.times[at], np.concatenate(values))
 
 
-def distinct(rows: pa.Table, columns: Sequence[str]) -> tuple[list[dict[str, Any]], Integers]:
-    """Return the distinct combinations of some columns, and each row's index in that list."""
-    indexes = np.zeros(len(rows), np.int64)
-    for name in columns:
-        codes = integers(pc.dictionary_encode(rows[name].combine_chunks(), "encode").indices)
-        indexes = integers(pc.dictionary_encode(pa.array(indexes * len(rows) + codes)).indices)
-    examples = np.zeros(indexes.max(initial=-1) + 1, np.int64)
-    examples[indexes] = np.arange(len(rows))
-    return rows.select(columns).take(examples).to_pylist() if columns else [{}], indexes
+class _SortedRows(NamedTuple):
+    """What the readings of each row share."""
 
-
-def integers(column: pa.Array | pa.ChunkedArray) -> Integers:
-    return np.asarray(column.cast(pa.int64()).fill_null(0))
+    keys: Integers
+    starts: Integers
+    times: Integers
+    identities: Integers

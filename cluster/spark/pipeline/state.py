@@ -12,7 +12,7 @@ from cluster.output.manifest import Lost
 from cluster.output.reader import SlotRange
 from cluster.spark.pipeline.files import DataFile
 
-FORMAT = 2
+FORMAT = 3
 GAPS_MAX = 20
 CHANGES_MAX = 20
 NO_ID = ""
@@ -136,8 +136,9 @@ def add_changes(
 
 
 def upgraded(state: State) -> State:
-    if state.format == FORMAT:
-        return state
+    """Return a state in the current format. Format 2 differs only in its aggregates, which `stored.py` converts."""
+    if state.format > 1:
+        return msgspec.structs.replace(state, format=FORMAT)
     selections = [(state.definition["filter"], True)] if "filter" in state.definition else []
     return msgspec.structs.replace(state, format=FORMAT, is_released=True, is_counted=False, selections=selections)
 

@@ -1,8 +1,10 @@
 """The settings of Spark and its JVM, for a process that runs many small queries and a few large ones."""
 
+from typing import Any
+
 from pyspark.sql import SparkSession
 
-from cluster.spark.session import JAVA_OPTIONS, QUERY_SETTINGS
+from cluster.spark.session import JAVA_OPTIONS, QUERY_SETTINGS, configured
 
 INTERPRETED_ROWS = 5000
 """For up to this many rows, generating and compiling code takes longer than it saves."""
@@ -17,6 +19,14 @@ SESSION = {
     "spark.sql.ui.explainMode": "simple",
 }
 """The settings for a session that runs nothing but the pipeline."""
+ON_DEMAND = {
+    "spark.dynamicAllocation.enabled": "true",
+    "spark.dynamicAllocation.shuffleTracking.enabled": "true",  # so that the workers need no shuffle service
+    # No data outlive a step, but Spark would keep an executor until the driver's JVM has collected their objects.
+    "spark.dynamicAllocation.shuffleTracking.timeout": "60s",
+    "spark.executor.cores": "1",  # by default, the first executor takes all cores of its worker
+}
+"""The settings with which an idle pipeline leaves a standalone cluster's cores to others."""
 SETTINGS = QUERY_SETTINGS | {
     "spark.sql.caseSensitive": "false",
     "spark.sql.codegen.hugeMethodLimit": "8000",  # the JVM only interprets a generated method that is longer
@@ -26,6 +36,12 @@ SETTINGS = QUERY_SETTINGS | {
     "spark.sql.parquet.datetimeRebaseModeInWrite": "CORRECTED",
     "spark.sql.parser.escapedStringLiterals": "false",
 }
+
+
+def session_settings(master: str | None) -> dict[str, Any]:
+    if not (master or "").startswith("spark://"):
+        return SESSION
+    return SESSION | {name: value for name, value in ON_DEMAND.items() if configured(name) is None}
 
 
 def tune(spark: SparkSession, rows: int) -> None:

@@ -1,155 +1,299 @@
-"""The arithmetic of aggregates, on NumPy record arrays with one element per series and window.
+"""The arithmetic of aggregates, on arrays with one element per series and window.
 
-A *window* is a period, such as one hour. A *series* is a key (a device) and a quantity, such as ("north", "temp"). Its
-readings are ordered by time and then by value, so the order of arrival does not matter. The arrays are sorted by `id`,
-which is unique and packs the series' number above the window's start minute.
+A *window* summarises the readings of one series (`series.py`) in one period, such as an hour. Its readings are ordered
+by time, so the order of their arrival does not matter. `columns.AGGREGATE` lists what a window stores.
 
-A counter, such as an energy meter, may restart from zero. `_resets` is the amount that such restarts hide, so the
-counter's increase within a window is `last - first + _resets`. The readings 70, 100, 5, 20 have `_resets` 100,
-and an increase of 50. Besides `id`, `series` and `_resets`, an element has these fields:
+A counter's *step* leads from one reading to the next. Because of strays (`cluster/rules/counters.py`), it depends on
+the three readings before its own, and on the one after it. So a window can count only its *inner* steps by itself. The
+*outer* ones are those of its first three readings and of its last. For them it keeps its first four and its last four
+values, which are its *edges*:
 
-    start, readings                        the window's start in Unix microseconds, and its number of readings
-    min, max, sum, mean, increase          `set_mean_and_increase` derives the last two
-    first, last, _first_time, _last_time   the values and times of its first and last reading
-    version                                the version of the table in which it last changed
+    values   200.0  200.4  200.9  201.3  201.6  0  202.5  202.9  203.4  203.8
+    steps    outer  outer  outer  ---------------- inner ---------------  outer
+    edges    first  _value_2 ... _value_4          _value_5 ... _value_7  last
+
+`summarise` makes windows from readings, `joined` makes one from its consecutive parts, and `settle` derives the public
+columns from a window and its neighbours. None of them needs the neighbours' rows, which may have expired.
 """
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from cluster.rules.counters import RESET_BELOW
-from cluster.spark.pipeline.columns import AGGREGATE, START
-from cluster.spark.pipeline.periods import BEGIN_US, MINUTE_US, Integers
+from cluster.rules.counters import RESET_BELOW, is_stray
+from cluster.spark.pipeline.arrays import Flags, Integers, Values, is_in, run_lengths, run_starts
+from cluster.spark.pipeline.columns import AGGREGATE, EDGES, START, VERSION
+from cluster.spark.pipeline.periods import BEGIN_US, MINUTE_US, SECOND_US
 
-Windows = NDArray[Any]
-Values = NDArray[np.float64]
+LOOK_BACK = 3
+"""The number of earlier readings on which a step depends."""
+COUNTED = ("increase", "resets", "strays")
+"""The sums over a window's steps. `_inner_increase` and so on have the part of its inner steps."""
+NUMBERS = [name for name, kind in AGGREGATE.items() if kind != "string"]
+INTEGERS = frozenset({"id", "series", START, "readings", VERSION, "_first_time", "_last_time"})
+"""The other fields are floats, in which NaN stands for null."""
 
-NUMBERS = {name: "f8" if kind == "double" else "i8" for name, kind in AGGREGATE.items() if kind != "string"}
-_LAYOUT = np.dtype([("id", "i8"), ("series", "i8"), *NUMBERS.items()])
+_PLACES = {name: place for place, name in enumerate(("id", "series", *NUMBERS))}
 _REDUCTIONS: dict[str, np.ufunc] = {"min": np.minimum, "max": np.maximum, "sum": np.add}
-NONE = np.zeros(0, _LAYOUT)  # no windows
 _MINUTE_BITS = 33  # enough for the minutes of the years 1 to 9999
 
 
-class Series:
-    """Numbers the series, because arrays of text are slow to sort and to compare."""
+class Windows:
+    """Windows with the fields `id`, `series` and NUMBERS. Unless stated otherwise, they are unique and sorted by `id`.
 
-    def __init__(self) -> None:
-        self.numbers: dict[tuple[str, str], int] = {}
+    An `id` packs the series' number above the window's start minute. Each field is contiguous, because arithmetic on
+    NumPy's record arrays is several times slower.
+    """
 
-    def number(self, names: Iterable[tuple[str, str]]) -> Integers:
-        return np.array([self.numbers.setdefault(one, len(self.numbers)) for one in names], np.int64)
+    def __init__(self, fields: Integers) -> None:
+        self._fields = fields
 
-    def names(self, windows: Windows) -> tuple[list[tuple[str, str]], Integers]:
-        """Return the distinct series of some windows, and each window's index in that list."""
-        names = list(self.numbers)
-        numbers, indexes = np.unique(windows["series"], return_inverse=True)
-        return [names[one] for one in numbers.tolist()], indexes
+    @classmethod
+    def blank(cls, series: Integers, starts: Integers) -> Windows:
+        windows = cls(np.zeros((len(_PLACES), len(series)), np.int64))
+        windows["series"], windows[START] = series, starts
+        windows["id"] = series << _MINUTE_BITS | (starts - BEGIN_US) // MINUTE_US
+        return windows
+
+    @classmethod
+    def concatenated(cls, parts: Iterable[Windows]) -> Windows:
+        return cls(np.concatenate([part._fields for part in (NONE, *parts)], axis=1))
+
+    def __len__(self) -> int:
+        return int(self._fields.shape[1])
+
+    def __getitem__(self, name: str) -> NDArray[Any]:
+        field: Integers = self._fields[_PLACES[name]]
+        return field if name in INTEGERS else field.view(np.float64)
+
+    def __setitem__(self, name: str, values: Any) -> None:
+        self[name][:] = values
+
+    def copy(self) -> Windows:
+        return Windows(self._fields.copy())
+
+    def take(self, indexes: Integers) -> Windows:
+        return Windows(self._fields.take(indexes, axis=1))
+
+    def where(self, mask: Flags) -> Windows:
+        """Return the marked windows. If that is all of them, the result is not a copy."""
+        return self if mask.all() else self.take(np.flatnonzero(mask))
+
+    def among(self, others: Windows) -> Flags:
+        return is_in(self["id"], others["id"])
+
+    def without(self, others: Windows) -> Windows:
+        return self.where(~self.among(others))
+
+    def aligned(self, wanted: Windows) -> Windows:
+        """Return the window with the id of each wanted one, or zeros where there is none."""
+        found = Windows.blank(wanted["series"], wanted[START])
+        found._fields[:, wanted.among(self)] = self.where(self.among(wanted))._fields
+        return found
 
 
-def blank(series: Integers, starts: Integers) -> Windows:
-    windows = np.zeros(len(series), _LAYOUT)
-    windows["series"], windows[START] = series, starts
-    windows["id"] = series << _MINUTE_BITS | (starts - BEGIN_US) // MINUTE_US
-    return windows
+NONE = Windows(np.zeros((len(_PLACES), 0), np.int64))
+
+
+class Readings(NamedTuple):
+    """Readings in which those of one window are adjacent, and ordered by time."""
+
+    series: Integers
+    starts: Integers
+    """The start of each reading's window."""
+    times: Integers
+    values: Values
+
+    def where(self, mask: Flags) -> Readings:
+        return Readings(self.series[mask], self.starts[mask], self.times[mask], self.values[mask])
 
 
 def union(*parts: Windows) -> Windows:
-    """Return each window once, from the first part that has it."""
-    as_integers = [part.view(np.int64) for part in (NONE, *parts)]  # NumPy would copy records field by field
-    windows = np.concatenate(as_integers).view(_LAYOUT)
-    _, first_occurrences = np.unique(windows["id"], return_index=True)
-    return windows.take(first_occurrences)
+    """Sort windows, and return each one once, from the first part that has it."""
+    filled = [one for one in parts if len(one)]
+    windows = filled[0] if len(filled) == 1 else Windows.concatenated(filled)
+    ids = windows["id"]
+    if np.all(ids[:-1] < ids[1:]):
+        return windows
+    order = np.argsort(ids, kind="stable")
+    return windows.take(order[run_starts(ids[order])])
 
 
-def is_format_1(windows: Windows) -> NDArray[np.bool_]:
-    """Mark the windows that were stored in the older format, which has no first or last reading and no increase."""
-    return np.asarray(np.isnan(windows["first"]))
-
-
-def among(windows: Windows, others: Windows) -> NDArray[np.bool_]:
-    return is_in(windows["id"], others["id"])
-
-
-def is_in(values: Integers, ordered: Integers) -> NDArray[np.bool_]:
-    return np.searchsorted(ordered, values) < np.searchsorted(ordered, values, "right")
-
-
-def aligned(windows: Windows, wanted: Windows) -> Windows:
-    """Return the element of `windows` with the id of each `wanted` window, or zeros where there is none."""
-    found = np.zeros(len(wanted), _LAYOUT)
-    found[among(wanted, windows)] = windows[among(windows, wanted)]
-    return found
-
-
-def run_starts(*columns: Integers) -> NDArray[np.bool_]:
-    """Mark the first element, and each one that differs from its predecessor in some column."""
-    return np.asarray(np.any([np.diff(one, prepend=one[:1] - 1) != 0 for one in columns], axis=0))
-
-
-def resets(before: Values, after: Values) -> Values:
-    """Return what to add to `after - before` to get a counter's increase: 100 for 100 -> 5, but 0 for 100 -> 99."""
-    has_continued = after >= np.minimum(before, RESET_BELOW * before)  # a small drop is noise, as in `counter_step`
-    return np.where(has_continued, 0.0, before - np.minimum(after, 0))
-
-
-def summarise(windows: Windows, firsts: Integers, times: Integers, values: Values) -> Windows:
-    """Fill blank windows from ordered readings. `firsts` has the index of each window's first reading."""
-    lasts = np.append(firsts[1:], len(values)) - 1
-    windows["readings"] = lasts + 1 - firsts
-    reading_resets = resets(before=np.roll(values, 1), after=values)
-    reading_resets[firsts] = 0  # the preceding reading belongs to another window
-    windows["_resets"] = np.add.reduceat(reading_resets, firsts)
+def summarise(readings: Readings) -> Windows:
+    series, starts, times, values = readings
+    if not len(values):
+        return NONE
+    is_first = run_starts(series, starts)
+    firsts = np.flatnonzero(is_first)
+    lengths = run_lengths(firsts, len(values))
+    windows = Windows.blank(series[firsts], starts[firsts])
+    windows["readings"] = lengths
     for name, reduction in _REDUCTIONS.items():
         windows[name] = reduction.reduceat(values, firsts)
-    for end, indexes in (("first", firsts), ("last", lasts)):
-        windows[end], windows[f"_{end}_time"] = values[indexes], times[indexes]
+    windows["_first_time"], windows["_last_time"] = times[firsts], times[firsts + lengths - 1]
+    gaps_us = np.where(is_first, 0, times - np.roll(times, 1))
+    windows["_inner_gap_s"] = np.maximum.reduceat(gaps_us, firsts) / SECOND_US
+    _set_edges(windows, values, firsts)
+    if np.any(is_inner := ~_is_outer(firsts, len(values))):
+        for name, counted in _steps(values, is_first).items():
+            windows[f"_inner_{name}"] = np.add.reduceat(np.where(is_inner, counted, 0), firsts)
+    return union(windows)
+
+
+def joined(*consecutive: Windows) -> Windows:
+    """Combine the parts of each window. Its readings in one argument must precede those in the next."""
+    if sum(len(one) > 0 for one in consecutive) < 2:
+        return union(*consecutive)
+    parts = Windows.concatenated(consecutive)
+    parts = parts.take(np.argsort(parts["id"], kind="stable"))
+    is_first_part = run_starts(parts["id"])
+    first_parts = np.flatnonzero(is_first_part)
+    windows = parts.take(first_parts)
+    for name, reduction in (_REDUCTIONS | {"readings": np.add, "_last_time": np.maximum}).items():
+        windows[name] = reduction.reduceat(parts[name], first_parts)
+    gaps_us = np.where(is_first_part, 0, parts["_first_time"] - np.roll(parts["_last_time"], 1))
+    windows["_inner_gap_s"] = np.maximum.reduceat(np.maximum(parts["_inner_gap_s"], gaps_us / SECOND_US), first_parts)
+
+    # Where two parts meet, their outer steps become inner ones.
+    values, firsts_of_parts = _edges(parts)
+    firsts = firsts_of_parts[first_parts]
+    becomes_inner = _is_outer(firsts_of_parts, len(values)) & ~_is_outer(firsts, len(values))
+    for name, counted in _steps(values, _marks(firsts, len(values))).items():
+        former = np.add.reduceat(parts[f"_inner_{name}"], first_parts)
+        windows[f"_inner_{name}"] = former + np.add.reduceat(np.where(becomes_inner, counted, 0), firsts)
+    _set_edges(windows, values, firsts)
     return windows
 
 
-def merged(old: Windows, new: Windows) -> Windows:
-    """Return the aggregates of the readings of both. `_resets` is NaN where they interleave and their order matters."""
-    stored, added = old[among(old, new)], new[among(new, old)]  # the windows that both have, in the same order
-    both = stored.copy()
-    for name, reduction in (_REDUCTIONS | {"readings": np.add, "_resets": np.add}).items():
-        both[name] = reduction(stored[name], added[name])
-    starts_earlier = _precedes(added, "first", stored, "first")
-    ends_later = _precedes(stored, "last", added, "last")
-    for end, is_extended in (("first", starts_earlier), ("last", ends_later)):
-        for name in (end, f"_{end}_time"):
-            both[name] = np.where(is_extended & ~is_format_1(stored), added[name], stored[name])
-    # Add the restarts between the two parts. They are unknown (NaN), unless even the largest possible drop is no
-    # restart, or one part ends before the other begins. For the parts [70, 100] and [5, 20], add resets(100, 5).
-    between = np.where(resets(both["max"], both["min"]) == 0, 0.0, np.nan)
-    for earlier, later in ((stored, added), (added, stored)):
-        is_in_order = _precedes(earlier, "last", later, "first")
-        between = np.where(is_in_order, resets(earlier["last"], later["first"]), between)
-    both["_resets"] += between
-    return union(both, old, new)
+def absorbed(stored: Windows, added: Windows) -> Windows:
+    """Add readings to the same windows in `stored`, whose own readings are not available any more.
+
+    The statistics are exact. Where the readings of both interleave, their order is unknown, so the counter takes only
+    an added reading that becomes the first or the last.
+    """
+    precedes, follows = added["_last_time"] < stored["_first_time"], added["_first_time"] > stored["_last_time"]
+    interleaves = ~(precedes | follows)
+    new_firsts = _end_reading(added.where(interleaves & (added["_first_time"] < stored["_first_time"])), "first")
+    new_lasts = _end_reading(added.where(interleaves & (added["_last_time"] > stored["_last_time"])), "last")
+    windows = joined(added.where(precedes), new_firsts, stored.copy(), new_lasts, added.where(follows))
+    for name, reduction in (_REDUCTIONS | {"readings": np.add}).items():
+        windows[name] = reduction(stored[name], added[name])
+    return windows
 
 
-def set_mean_and_increase(windows: Windows) -> None:
-    """Set `mean` and `increase`, which includes the step from the preceding element of the same series."""
-    previous_last = np.roll(windows["last"], 1)
-    has_no_previous = run_starts(windows["series"]) | np.isnan(previous_last)
-    before = np.where(has_no_previous, windows["first"], previous_last)
-    windows["increase"] = resets(before, windows["first"]) + windows["_resets"] - before + windows["last"]
-    windows["mean"] = windows["sum"] / windows["readings"]
+def settle(chain: Windows, ends: Integers) -> None:
+    """Derive the public columns. They are right for each window whose neighbours (see `reach`) are in the chain.
+
+    Args:
+        ends: The time at which each window ends.
+    """
+    if not len(chain):
+        return
+    chain["mean"] = chain["sum"] / chain["readings"]
+    starts_series = run_starts(chain["series"])
+    values, firsts = _edges(chain)
+    is_outer = _is_outer(firsts, len(values))
+    steps = _steps(values, _marks(firsts[starts_series], len(values)))
+    for name, counted in steps.items():
+        chain[name] = chain[f"_inner_{name}"] + np.add.reduceat(np.where(is_outer, counted, 0), firsts)
+    chain["strays"] += steps["strays"][firsts - 1]  # the step across the previous window's last value is this one's
+    chain["gap_s"] = _longest_gaps_s(chain, ends, starts_series)
 
 
-def differ(one: Windows, other: Windows, names: Iterable[str]) -> NDArray[np.bool_]:
-    """Compare columns, apart from the rounding of sums, which depends on the batches."""
-    differs = np.zeros(len(one), bool)
-    for name in names:
-        tolerance = 1e-13 if name in ("sum", "_resets", "increase") else 0
-        differs |= ~np.isclose(one[name].copy(), other[name].copy(), rtol=tolerance, atol=0, equal_nan=True)
-    return differs
+def _longest_gaps_s(chain: Windows, ends: Integers, starts_series: Flags) -> Values:
+    previous = np.where(starts_series, chain[START], np.roll(chain["_last_time"], 1))
+    following = np.where(np.roll(starts_series, -1), ends, np.roll(chain["_first_time"], -1))
+    longest_s = np.maximum(chain["_inner_gap_s"], (chain["_first_time"] - previous) / SECOND_US)
+    # The gap after the last reading counts only if it is the longest by the window's end. Otherwise, the jitter of the
+    # next reading would change many finished windows, which would all be written and published again.
+    ends_in_gap = (ends - chain["_last_time"]) / SECOND_US >= longest_s
+    return np.asarray(np.where(ends_in_gap, (np.maximum(following, ends) - chain["_last_time"]) / SECOND_US, longest_s))
 
 
-def _precedes(one: Windows, end: str, other: Windows, other_end: str) -> NDArray[np.bool_]:
-    """Mark where the `end` reading ("first" or "last") of `one` is not after the `other_end` reading of `other`."""
-    time, other_time = one[f"_{end}_time"], other[f"_{other_end}_time"]
-    return np.where(time == other_time, one[end] <= other[other_end], time < other_time)
+class Reach(NamedTuple):
+    """What follows from a change of some windows in a chain."""
+
+    is_affected: Flags
+    """The windows of the chain whose public columns may change."""
+    series: Integers
+    lows: Integers
+    highs: Integers
+    """To settle those, the chain needs all windows of these series that start between these exclusive bounds."""
+
+
+def reach(chain: Windows, touched: Windows) -> Reach:
+    """Find the neighbours of windows that have been added to the chain, replaced in it, or removed from it."""
+    series = touched["series"]
+    series_first, series_stop = (np.searchsorted(chain["series"], series, side) for side in ("left", "right"))
+    own_first, own_stop = (np.searchsorted(chain["id"], touched["id"], side) for side in ("left", "right"))
+    offsets = np.concatenate([[0], np.cumsum(_is_edge(chain).sum(axis=0))])  # of each window's first reading
+    # A window's first value decides whether the one before it is a stray, and its last ones affect the next steps.
+    first = np.maximum(own_first - 1, series_first)
+    stop = np.minimum(np.searchsorted(offsets, offsets[own_stop] + LOOK_BACK), series_stop)
+    depth = np.bincount(first, minlength=len(chain) + 1) - np.bincount(stop, minlength=len(chain) + 1)
+    # The affected windows have neighbours of their own. If the chain lacks one, any other window may be it.
+    earliest = np.searchsorted(offsets, offsets[first] - LOOK_BACK, "right") - 1
+    starts = np.append(chain[START], 0)
+    lows = np.where(earliest >= series_first, starts[earliest], np.iinfo(np.int64).min)
+    highs = np.where(stop < series_stop, starts[stop], np.iinfo(np.int64).max)
+    # Merge the overlapping ranges of a series, whose bounds only rise.
+    is_apart = run_starts(series) | (lows >= np.roll(highs, 1))
+    return Reach(np.cumsum(depth)[:-1] > 0, series[is_apart], lows[is_apart], highs[np.roll(is_apart, -1)])
+
+
+def _steps(values: Values, is_first: Flags) -> dict[str, Values]:
+    """Return what each value adds to the sums COUNTED. `is_first` marks where a sequence begins."""
+    before = np.where(is_first, np.nan, np.roll(values, 1))
+    earlier = np.where(is_first, np.nan, np.roll(before, 1))
+    after = np.roll(np.where(is_first, np.nan, values), -1)
+    is_skipped = is_stray(np.where(np.isnan(earlier), before, earlier), before, values, after)
+    # A skipped value is replaced by the one before it, so its own step is 0.
+    values, before = np.where(is_skipped, before, values), np.where(np.roll(is_skipped, 1), earlier, before)
+    has_restarted = values < np.minimum(before, RESET_BELOW * before)  # `counter_step`, for arrays
+    increase = np.where(has_restarted, np.maximum(values, 0), values - before)
+    increase[np.isnan(before)] = 0
+    return dict(zip(COUNTED, (increase, (values < before).astype(float), is_skipped.astype(float)), strict=True))
+
+
+def _marks(indexes: Integers, count: int) -> Flags:
+    marks = np.zeros(count, np.bool_)
+    marks[indexes] = True
+    return marks
+
+
+def _is_outer(firsts: Integers, count: int) -> Flags:
+    """Mark the values with an outer step, given the index of each window's first value."""
+    # The marks that reach beyond a short window fall on the next one's first values, which are outer too.
+    nearby = firsts + np.arange(-1, LOOK_BACK)[:, np.newaxis]
+    return _marks(np.minimum(nearby, count - 1).ravel(), count)
+
+
+def _is_edge(windows: Windows) -> Flags:
+    """Return which of the EDGES (rows) each window (columns) has. A window with few readings lacks some."""
+    present = np.ones((len(EDGES), len(windows)), np.bool_)
+    present[1:-1] = [~np.isnan(windows[name]) for name in EDGES[1:-1]]
+    present[-1] = windows["readings"] > 1
+    return present
+
+
+def _edges(windows: Windows) -> tuple[Values, Integers]:
+    """Return the edges of all windows as one sequence, and the index of each window's first value in it."""
+    present = _is_edge(windows)
+    lengths = present.sum(axis=0)
+    return np.stack([windows[name] for name in EDGES], axis=1)[present.T], np.cumsum(lengths) - lengths
+
+
+def _set_edges(windows: Windows, values: Values, firsts: Integers) -> None:
+    lasts = firsts + run_lengths(firsts, len(values)) - 1
+    windows["first"], windows["last"] = values[firsts], values[lasts]
+    for distance in range(1, LOOK_BACK + 1):
+        early, late = firsts + distance, lasts - distance
+        windows[EDGES[distance]] = np.where(early < lasts, values.take(early, mode="clip"), np.nan)
+        windows[EDGES[-1 - distance]] = np.where(late > firsts + LOOK_BACK, values.take(late, mode="clip"), np.nan)
+
+
+def _end_reading(windows: Windows, end: str) -> Windows:
+    """Return windows that have only the "first" or the "last" reading."""
+    return summarise(Readings(windows["series"], windows[START], windows[f"_{end}_time"], windows[end]))

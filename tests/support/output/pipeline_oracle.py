@@ -119,24 +119,28 @@ def _check_table(to, table, status, publications) -> None:
     assert (status.rows, status.rejected, status.rescued) == (len(rows), len(rejected), rescued)
     for row in rejected:
         assert json.loads(row["attributes"]).keys() == publications[row["_slot"], row["_offset"]][0].keys()
-    windows = {period: defaultdict(list) for period in table.every}
+    windows = {period: defaultdict(dict) for period in table.every}
     columns = ReadingColumns(station=table.keys[-1], time=table.time)
     (opened := Table(open_disk(to), status.name)).refresh()
-    for row in rows:
+    for row in sorted(rows, key=lambda one: (one["_accepted"], one["_slot"], one["_offset"])):
         attributes, accepted_s = publications[row["_slot"], row["_offset"]]
         _check_row(row, attributes, accepted_s, table, opened.state.sources)
         measured = {name: _measured(name, one, table) for name, one in attributes.items()}
         keys = {name: row[name] for name in table.keys}  # as Java spells numbers
         device = device_name(attributes | keys, table.keys, fallback=table.fallback is not False)
+        is_undated = reading_time_s(attributes, accepted_s, name=table.time) == reading_time_s(
+            attributes, accepted_s, name="\0"
+        )
+        identity = (row["_slot"], row["_offset"]) if is_undated else row["time"]
         for period, values in windows.items():
             start = _start(row["time"].astimezone(UTC), table, period)
             for one in readings_of(measured, columns, 0):
-                values[device or "", one.quantity, start].append(one.value)
+                values[device or "", one.quantity, start][identity] = one.value
     for period, values in windows.items():
         aggregates = rows_of(to, f"{status.name}_{period}")
         assert sorted((row["key"], row["quantity"], row["start"]) for row in aggregates) == sorted(values)
         for row in aggregates:
-            ones = values[row["key"], row["quantity"], row["start"]]
+            ones = values[row["key"], row["quantity"], row["start"]].values()
             assert (row["readings"], row["min"], row["max"]) == (len(ones), min(ones), max(ones)), row
             assert math.isclose(row["mean"], math.fsum(ones) / len(ones), abs_tol=1e-9 * max(map(abs, ones))), row
 

@@ -1,0 +1,38 @@
+"""Runs a pipeline's rounds for `lakes.py`, whenever a line arrives: python -P bench/spark/rounds.py CONFIG
+
+It prints a line once Spark has started, and each time that the table has caught up. The line `rebuild` requests a
+rebuild first. This file also runs with the packages and the Python of the released baseline.
+"""
+
+import sys
+
+from actors.services.pipeline.loader import Loader
+from actors.services.pipeline.places import log_of, settings_of
+from cluster.config import load_config
+from cluster.spark.pipeline.rebuilding import request_rebuild
+from cluster.spark.pipeline.rounds import Pipeline
+
+FAILURES_MAX = 3
+"""A round may fail when a Spark worker is killed, and the next one repeats its work."""
+
+
+def main(path: str) -> None:
+    config = load_config(path)
+    settings = settings_of(config)
+    spark = Loader(config, lambda: None)._start_spark()  # with the settings of the pipeline's own process
+    pipeline = Pipeline(spark, log_of(config), settings)
+    print("started", flush=True)
+    for line in sys.stdin:
+        if line.strip() == "rebuild":
+            request_rebuild(log_of(config), settings, *settings.tables)
+        errors = []
+        while (status := pipeline.run_round()[0]).error or status.lag_rows or status.aggregates_lag_s or status.task:
+            errors += [status.error] if status.error else []
+            if len(errors) > FAILURES_MAX:
+                sys.exit("\n".join(errors))
+        print(status.rows, flush=True)
+    spark.stop()
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

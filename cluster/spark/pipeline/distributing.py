@@ -1,0 +1,101 @@
+"""Runs a large job of `computing.py` on Spark's executors, with one task for each range of keys.
+
+A series belongs to one key, so the tasks are independent. Each reads the table's files itself, writes files of
+aggregates, and returns only their names. That needs no shuffle, which would cost more than the aggregation. The files
+of a task that fails are never committed, so Spark may repeat it.
+"""
+
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyspark.sql import SparkSession
+from pyspark.sql import functions as F
+from pyspark.sql.types import BinaryType
+
+from cluster.helpers.installation import source_name
+from cluster.helpers.resources import whole_cores
+from cluster.spark.pipeline.computing import Computation, Job, Outcome, Range
+from cluster.spark.pipeline.draft import Draft
+from cluster.spark.pipeline.files import DataFile, rows_in
+from cluster.spark.pipeline.scanning import Scanner
+from cluster.spark.pipeline.series import Keys, Series
+from cluster.spark.session import has_package, is_local
+
+TASK_ROWS = 500_000
+"""A job gets one task for each of this many rows. The driver is quicker with fewer than two tasks' rows."""
+TASKS_MAX = 16
+"""Each task decodes all rows that are not sorted by key yet, so more would mostly repeat that work."""
+
+logger = logging.getLogger(source_name(__name__))
+
+
+def perform(job: Job, spark: SparkSession | None, report_progress: Callable[[], None]) -> Outcome:
+    """Perform a job on the executors if it is large and they have this package, and otherwise in this process."""
+    files = _files_to_read(job)
+    tasks = min(rows_in(files) // TASK_ROWS, TASKS_MAX)
+    if spark is not None and tasks > 1 and is_local(spark):
+        tasks = min(tasks, whole_cores())
+    if spark is None or tasks < 2 or not has_package(spark, "the pipeline aggregates on one core of its driver"):
+        return Computation(job, Keys(), report_progress).run()
+
+    report_progress()
+    ranges = _key_ranges(Scanner(job.source, job.grid, Series(), report_progress).sample_keys(files), tasks)
+    sent = job._replace(
+        source=job.source._replace(folder=job.source.folder.for_executors()),
+        target=job.target._replace(folder=job.target.folder.for_executors()),
+        rows_max=job.rows_max // 2,
+    )
+    task = F.udf(partial(_task, sent, ranges), BinaryType(), useArrow=False)  # with Arrow, Spark would need pandas
+    results = spark.range(len(ranges), numPartitions=len(ranges)).select("id", task("id")).collect()
+    return _combined(job, ranges, [msgspec.msgpack.decode(one, type=Outcome) for _, one in sorted(results)])
+
+
+def _task(job: Job, ranges: Sequence[Keys], number: int) -> bytes:
+    return msgspec.msgpack.encode(Computation(job, ranges[number]).run())
+
+
+def _files_to_read(job: Job) -> list[DataFile]:
+    def is_stale(file: DataFile) -> bool:
+        return any(first <= file.last_us and file.first_us <= last for first, last in job.stale)
+
+    return [one for one in job.source.files if one.last_serial > job.batch or is_stale(one)]
+
+
+def _key_ranges(sample: pa.ChunkedArray, count: int) -> list[Keys]:
+    """Divide all keys into at most `count` ranges with equal parts of a sample."""
+    sample = sample.take(np.arange(0, len(sample), len(sample) // 10_000 + 1))
+    ordered = sample.take(pc.sort_indices(sample)).to_pylist()
+    borders = sorted({ordered[len(ordered) * one // count] for one in range(1, count)} - {""})
+    return [Keys(low, high) for low, high in zip(["", *borders], [*borders, None], strict=True)]
+
+
+def _combined(job: Job, ranges: Sequence[Keys], outcomes: Sequence[Outcome]) -> Outcome:
+    # A file can have the keys of several tasks. If only some have replaced it, the windows of the others must stay.
+    removed_by_task = [set(one.removed) for one in outcomes]
+    removed = list(set[DataFile]().union(*removed_by_task))
+    kept = Draft(job.target._replace(files=[]), job.grid)
+    for file in removed:
+        if others := [keys for keys, own in zip(ranges, removed_by_task, strict=True) if file not in own]:
+            kept.keep(file, others)
+    return Outcome(
+        added=[*kept.files, *(file for one in outcomes for file in one.added)],
+        removed=removed,
+        replaced=_coalesced([span for one in outcomes for span in one.replaced]),
+        stale=_coalesced([span for one in outcomes for span in one.stale]),
+        ignored=sum(one.ignored for one in outcomes),
+    )
+
+
+def _coalesced(ranges: Sequence[Range]) -> list[Range]:
+    result: list[Range] = []
+    for first, last in sorted(ranges):
+        if result and first <= result[-1][1]:
+            result[-1] = result[-1][0], max(last, result[-1][1])
+        else:
+            result.append((first, last))
+    return result

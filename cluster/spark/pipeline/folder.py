@@ -1,0 +1,69 @@
+"""Reads and writes the data files of a table with PyArrow. Unlike a `Table`, a `Folder` can be sent to an executor."""
+
+import secrets
+import time
+import uuid
+from collections.abc import Collection
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from cluster.helpers.files import exists, sync_file, sync_folder
+from cluster.output.disk import LocalDisk
+from cluster.output.remote_disk import RemoteDisk
+from cluster.spark.pipeline.columns import BATCH, START, TIME, VERSION
+from cluster.spark.pipeline.files import DataFile
+
+DATA_FOLDER = "data-"
+"""The prefix of the folders with a table's files."""
+
+
+class Folder:
+    """The folder of one table."""
+
+    def __init__(self, lake: LocalDisk | RemoteDisk, name: str) -> None:
+        self.lake = lake  # the folder or bucket with all tables
+        self.name = name
+
+    def for_executors(self) -> Folder:
+        """Return the folder under a path that does not depend on the working directory."""
+        return Folder(LocalDisk(self.lake.root.resolve()) if isinstance(self.lake, LocalDisk) else self.lake, self.name)
+
+    def open(self, file: DataFile) -> pq.ParquetFile:
+        path = f"{self.lake.root}/{self.name}/{file.path}"
+        system = self.lake.system if isinstance(self.lake, RemoteDisk) else None
+        return pq.ParquetFile(
+            path, filesystem=system, coerce_int96_timestamp_unit="us", page_checksum_verification=True
+        )
+
+    def write_arrow(self, rows: pa.Table) -> DataFile:
+        """Write one file, without committing it."""
+        path = f"{DATA_FOLDER}{secrets.token_hex(8)}/part-0-{uuid.uuid4()}-c0.zstd.parquet"
+        sink, texts = pa.BufferOutputStream(), [one.name for one in rows.schema if one.type == pa.string()]
+        pq.write_table(
+            rows, sink, compression="zstd", use_dictionary=texts, store_schema=False, write_page_checksum=True
+        )
+        self._write_file(path, data := sink.getvalue().to_pybytes())
+        ranged = (rows[one].cast(pa.int64()).to_numpy() for one in statistics_columns(rows.column_names))
+        times_us, serials = ((int(column.min()), int(column.max())) for column in ranged)
+        return DataFile(path, len(data), len(rows), time.time_ns() // 10**6, times_us, serials)
+
+    def _write_file(self, path: str, data: bytes) -> None:
+        if isinstance(self.lake, RemoteDisk):
+            self.lake.upload(f"{self.name}/{path}", data)
+            return
+        # `LocalDisk` would create a private folder, which the VACUUM of another account cannot list.
+        folder = (full := self.lake.root / self.name / path).parent
+        if not exists(folder):
+            folder.mkdir(exist_ok=True)
+            sync_folder(folder.parent)
+        with open(full, "xb") as file:
+            file.write(data)
+            file.flush()
+            sync_file(file.fileno())
+        sync_folder(folder)
+
+
+def statistics_columns(columns: Collection[str]) -> tuple[str, str]:
+    """Return the columns whose ranges a `DataFile` has."""
+    return (TIME, BATCH) if BATCH in columns else (START, VERSION)
