@@ -8,8 +8,8 @@ import pyarrow as pa
 import pytest
 from pyspark.sql import SparkSession
 
+from bench.spark import billing, cost, year
 from bench.spark import command as bench
-from bench.spark import cost
 
 
 @pytest.mark.slow
@@ -50,6 +50,21 @@ def test_it_measures_the_cost(capsys: pytest.CaptureFixture[str]) -> None:
     cost.main(["small", "bulk", "--warm-up-s", "1", "--seconds", "3", "--rows", "2000", "--repeats", "1"])
     found = json.loads(capsys.readouterr().out)
     assert all(value > 0 for part in ("small", "bulk") for value in found[part]["ours"].values())
+
+
+@pytest.mark.soak
+def test_it_measures_the_work_on_meters(capsys: pytest.CaptureFixture[str]) -> None:
+    billing.main(["--rows", "2000", "--meters", "200"])
+    found = json.loads(capsys.readouterr().out)
+    assert found["ours"]["erased_devices"] == 100
+    assert all(value > 0 for value in found["ours"].values())
+
+
+@pytest.mark.slow
+def test_faulty_meters_can_be_billed(capsys: pytest.CaptureFixture[str]) -> None:
+    assert year.main(["--meters", "20", "--days", "100", "--orders", "2"]) == 0
+    found = json.loads(capsys.readouterr().out)
+    assert found["exact"] > 10 * found["marked"] > 0
 
 
 def test_losses_and_duplicates_are_counted() -> None:

@@ -380,10 +380,19 @@ def test_windows_of_format_2_are_corrected_or_keep_their_increase_if_their_rows_
     meters.source.commit(replace(meters.source.state, expired_us=(T0 + DAY) * 10**6), [])
     times = [pa.array([(T0 + one) * 10**6, (T0 + DAY + one) * 10**6], pa.timestamp("us", "UTC")) for one in (0, 5, 8)]
     released = {
-        "key": ["a", "a"], "quantity": ["kwh", "kwh"], "readings": [4, 4], "version": [1, 1],
+        "key": ["a", "a"],
+        "quantity": ["kwh", "kwh"],
+        "readings": [4, 4],
+        "version": [1, 1],
         **dict(zip(("start", "_first_time", "_last_time"), times, strict=True)),
-        "mean": [175.0, 150.75], "min": [1.0, 0.0], "max": [300.0, 202.0], "sum": [700.0, 603.0],
-        "first": [200.0, 200.0], "last": [199.0, 202.0], "increase": [299.0, 204.0], "_resets": [300.0, 201.0],
+        "mean": [175.0, 150.75],
+        "min": [1.0, 0.0],
+        "max": [300.0, 202.0],
+        "sum": [700.0, 603.0],
+        "first": [200.0, 200.0],
+        "last": [199.0, 202.0],
+        "increase": [299.0, 204.0],
+        "_resets": [300.0, 201.0],
     }
     columns = {name: AGGREGATE.get(name, "double") for name in released}
     file = meters.target.write_arrow(pa.table(released))
