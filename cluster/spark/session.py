@@ -15,9 +15,11 @@ import os
 import re
 import sys
 import tempfile
+import time
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
+from importlib import metadata
 from pathlib import Path
 from urllib.parse import urlsplit
 from weakref import WeakKeyDictionary, WeakSet
@@ -26,7 +28,7 @@ import pyspark
 from pyspark import SparkConf, SparkContext
 from pyspark.sql import SparkSession
 from pyspark.sql import functions as F
-from pyspark.sql.types import BooleanType
+from pyspark.sql.types import StringType
 
 from cluster.errors import SparkError
 from cluster.helpers.installation import IMPORT_ROOT, source_name
@@ -39,6 +41,7 @@ LOOPBACK = "127.0.0.1"
 JAVA_OPTIONS = "spark.driver.extraJavaOptions"
 QUERY_SETTINGS = {"spark.sql.session.timeZone": "UTC", "spark.sql.parquet.outputTimestampType": "TIMESTAMP_MICROS"}
 
+PROBE_AGAIN_S = 600  # a probe of the executors may also fail because a worker is lost
 TASK_HEAP_BYTES = 128 * 2**20  # the heap that each parallel task needs
 FEW_ROWS = 300_000
 SETTINGS_FOR_FEW = {
@@ -50,7 +53,8 @@ SETTINGS_FOR_FEW = {
 """Spark settings for batch queries below FEW_ROWS rows, where code generation takes longer than it saves."""
 
 _registered: WeakSet[SparkSession] = WeakSet()
-_has_package: WeakKeyDictionary[SparkSession, bool] = WeakKeyDictionary()
+_with_package: WeakSet[SparkSession] = WeakSet()
+_lacks_package_until: WeakKeyDictionary[SparkSession, float] = WeakKeyDictionary()
 _log = logging.getLogger(source_name(__name__))
 
 
@@ -108,20 +112,29 @@ def is_local(spark: SparkSession) -> bool:
 
 
 def has_package(spark: SparkSession, otherwise: str) -> bool:
-    """Return whether the executors can import this package. If not, log once what happens `otherwise`."""
-    if spark not in _has_package:
+    """Return whether the executors have this version of this package. If not, log what happens `otherwise`."""
+    if time.monotonic() < _lacks_package_until.get(spark, 0):
+        return False
+    if spark not in _with_package:
         try:
-            is_imported = F.udf(_is_imported, BooleanType(), useArrow=False)
-            _has_package[spark] = bool(spark.range(1, numPartitions=1).select(is_imported()).collect())
-        except Exception:  # Py4J's errors and Spark's have no common base class
-            _log.warning("Spark's executors cannot import Kittiwake, so %s", otherwise)
-            _has_package[spark] = False
-    return _has_package[spark]
-
-
-def _is_imported() -> bool:
-    """Do nothing. An executor gets only this function's name, and must import the module to call it."""
+            probe = F.udf(_package_version, StringType(), useArrow=False)
+            ((found,),) = spark.range(1, numPartitions=1).select(probe()).collect()
+            problem = "" if found in ("", _package_version()) else f"have Kittiwake {found}"
+        except Exception as error:  # Py4J's errors and Spark's have no common base class
+            problem = f"cannot import Kittiwake ({type(error).__name__})"
+        if problem:
+            _log.warning("Spark's executors %s, so %s", problem, otherwise)
+            _lacks_package_until[spark] = time.monotonic() + PROBE_AGAIN_S
+            return False
+        _with_package.add(spark)
     return True
+
+
+def _package_version() -> str:
+    """Return nothing for a copy that is not installed. An executor must import this module to call the function."""
+    with suppress(metadata.PackageNotFoundError):
+        return metadata.version("kittiwake")
+    return ""
 
 
 def is_connect(spark: SparkSession) -> bool:

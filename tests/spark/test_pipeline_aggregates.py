@@ -22,7 +22,7 @@ from cluster.config import config_from
 from cluster.config.pipeline import TableSettings
 from cluster.errors import ConfigError
 from cluster.output.disk import open_disk
-from cluster.spark.pipeline import aggregates, distributing, files, scanning
+from cluster.spark.pipeline import aggregates, distributing, draft, files, scanning
 from cluster.spark.pipeline.changes import read_changes
 from cluster.spark.pipeline.columns import AGGREGATE, FIXED
 from cluster.spark.pipeline.delta import Table
@@ -416,6 +416,37 @@ def test_the_executors_compute_the_same_windows_as_the_driver(spark, tmp_path, m
     meters.update(rows_max=10, timezone="Asia/Kolkata")
     meters.check()
     assert not in_driver
+
+
+def test_the_oldest_windows_keep_their_steps_from_expired_ones_until_those_are_corrected(tmp_path):
+    meters = Meters(tmp_path, "1d", stamps="start")
+    meters.load(*(("a", day * DAY + 5, value) for day, value in enumerate([100, 101, 0, 103, 104], 3)))
+    meters.update(aggregates_retention_s=5 * DAY)
+    meters.source.commit(replace(meters.source.state, generation="rebuilt"), [])
+    meters.update()
+    assert [one[INCREASE] for one in meters.found()] == [0, 2, 1]
+    meters.load(("a", 5 * DAY + 5, 102))
+    assert [one[INCREASE] for one in meters.found()] == [0, 1, 1]
+
+
+def test_a_new_quantity_reads_none_of_the_old_windows(tmp_path, monkeypatch):
+    meters = Meters(tmp_path)
+    meters.load(*(("a", hour * HOUR + 5, hour) for hour in range(100)))
+    meters.source.add_columns({"wh": "double"})
+    rows = arrow([("a", 200 * HOUR, 1)]).rename_columns(["time", "station", "wh"]).append_column("_batch", [[2]])
+    meters.source.commit(replace(meters.source.state, batch=2), [meters.source.write_arrow(rows)])
+    monkeypatch.setattr(draft, "windows_of", lambda *_: pytest.fail("a window was read"))
+    meters.update()
+    assert len(meters.found()) == 101
+
+
+def test_rows_with_nulls_from_another_program_do_not_stop_the_aggregates(tmp_path):
+    meters = Meters(tmp_path)
+    meters.load(("a", 5, 1), ("b", 5, 1), ("c", 5, 1))
+    meters.other("air_1h").update({"version": "NULL"}, predicate="key = 'b'")
+    meters.other("air_1h").update({"key": "NULL"}, predicate="key = 'c'")
+    meters.load(("a", 6, 2))
+    meters.check()
 
 
 def test_a_released_table_keeps_its_utc_hours(tmp_path):

@@ -45,9 +45,8 @@ def test_a_rebuild_runs_on_the_executors_survives_a_killed_worker_and_then_frees
 
             before_s = sum(map(tree_cpu_s, workers))
             driver_s = lake.catch_up("rebuild").cpu_s
-            print(
-                f"CPU time of the rebuild: driver {driver_s:.0f} s, workers {sum(map(tree_cpu_s, workers)) - before_s:.0f} s"
-            )
+            workers_s = sum(map(tree_cpu_s, workers)) - before_s
+            print(f"CPU time of the rebuild: driver {driver_s:.0f} s, workers {workers_s:.0f} s")
             assert processes("pyspark.daemon"), "the executors have run no Python"
 
             lake.begin("rebuild")

@@ -82,11 +82,19 @@ class Computation:
     @np.errstate(all="ignore")
     def deleted_until(self) -> int | None:
         """Return a time after the start of the last window that counts more readings than the table still has."""
-        until_us = None
-        for windows, low, high in self._windows_and_slices([BEGIN_US, END_US], self._keys, upto=self._job.batch):
-            for stored in self._draft.between(low, high, Keys()):
-                if len(lacking := stored[START][stored["readings"] > windows.aligned(stored)["readings"]]):
-                    until_us = max(int(lacking.max()) + MINUTE_US, until_us or BEGIN_US)
+        self._scanner.counts_repeats = True  # as the stored windows do
+        low, until_us, ids, counts = BEGIN_US, None, [], []
+        for windows, end in self._whole_windows([BEGIN_US, END_US], self._keys, upto=self._job.batch):
+            ids.append(windows["id"].copy())
+            counts.append(windows["readings"].copy())
+            if end is None:
+                continue
+            found = dict(zip(np.concatenate(ids).tolist(), np.concatenate(counts).tolist(), strict=True))
+            for stored in self._draft.between(low, end, Keys()):
+                lacks_rows = stored["readings"] > [found.get(one, 0) for one in stored["id"].tolist()]
+                if lacks_rows.any():
+                    until_us = max(int(stored[START][lacks_rows].max()) + MINUTE_US, until_us or BEGIN_US)
+            low, ids, counts = end, [], []
         return until_us
 
     def _add_new_rows(self) -> _Late:
@@ -153,8 +161,7 @@ class Computation:
         """Make the windows in a range equal to those of the rows. Yield the moment up to which that is done."""
         draft, border, found = self._draft, self._job.border, [NONE["id"]]
         # A period before the border may already count the same rows under a former key, so it gets no further windows.
-        closed = [np.unique(one[START]) for one in draft.between(low, min(border, high), Keys())]
-        closed_starts = np.unique(np.concatenate([NONE[START], *closed]))
+        closed_starts = draft.starts_between(low, min(border, high))
         for windows, end in self._whole_windows([low, high], keys):
             found.append(windows["id"].copy())
             if np.any(is_closed := is_in(windows[START], closed_starts)):
@@ -184,15 +191,6 @@ class Computation:
                 yield windows.where(windows[START] < complete_until), None
             yield unfinished.where(unfinished[START] < complete_until), complete_until
             unfinished = union(unfinished.where(unfinished[START] >= complete_until), *held)
-
-    def _windows_and_slices(self, spans: Sequence[int], keys: Keys, upto: float) -> Iterator[tuple[Windows, int, int]]:
-        """Yield all windows of one range of moments after another, with the range's start and its exclusive end."""
-        low, parts = spans[0], []
-        for windows, end in self._whole_windows(spans, keys, upto):
-            parts.append(windows)
-            if end is not None:
-                yield union(*parts), low, end
-                low, parts = end, []
 
 
 class _Late:

@@ -28,7 +28,7 @@ from cluster.spark.session import has_package, is_local
 
 TASK_ROWS = 500_000
 """A job gets one task for each of this many rows. The driver is quicker with fewer than two tasks' rows."""
-TASKS_MAX = 16
+TASKS_MAX = 8
 """Each task decodes all rows that are not sorted by key yet, so more would mostly repeat that work."""
 
 logger = logging.getLogger(source_name(__name__))
@@ -48,7 +48,7 @@ def perform(job: Job, spark: SparkSession | None, report_progress: Callable[[], 
     sent = job._replace(
         source=job.source._replace(folder=job.source.folder.for_executors()),
         target=job.target._replace(folder=job.target.folder.for_executors()),
-        rows_max=job.rows_max // 2,
+        rows_max=job.rows_max // len(ranges) + 1,
     )
     task = F.udf(partial(_task, sent, ranges), BinaryType(), useArrow=False)  # with Arrow, Spark would need pandas
     results = spark.range(len(ranges), numPartitions=len(ranges)).select("id", task("id")).collect()
@@ -63,7 +63,7 @@ def _files_to_read(job: Job) -> list[DataFile]:
     def is_stale(file: DataFile) -> bool:
         return any(first <= file.last_us and file.first_us <= last for first, last in job.stale)
 
-    return [one for one in job.source.files if one.last_serial > job.batch or is_stale(one)]
+    return [one for one in job.source.files if one.rows and (one.last_serial > job.batch or is_stale(one))]
 
 
 def _key_ranges(sample: pa.ChunkedArray, count: int) -> list[Keys]:
@@ -78,12 +78,12 @@ def _combined(job: Job, ranges: Sequence[Keys], outcomes: Sequence[Outcome]) -> 
     # A file can have the keys of several tasks. If only some have replaced it, the windows of the others must stay.
     removed_by_task = [set(one.removed) for one in outcomes]
     removed = list(set[DataFile]().union(*removed_by_task))
-    kept = Draft(job.target._replace(files=[]), job.grid)
+    kept = Draft(job.target, job.grid)
     for file in removed:
         if others := [keys for keys, own in zip(ranges, removed_by_task, strict=True) if file not in own]:
             kept.keep(file, others)
     return Outcome(
-        added=[*kept.files, *(file for one in outcomes for file in one.added)],
+        added=[*kept.files[len(job.target.files) :], *(file for one in outcomes for file in one.added)],
         removed=removed,
         replaced=_coalesced([span for one in outcomes for span in one.replaced]),
         stale=_coalesced([span for one in outcomes for span in one.stale]),

@@ -9,13 +9,12 @@ each key is in few files.
 
 import math
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache
 from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from cluster.spark.pipeline import files
 from cluster.spark.pipeline.arrays import Flags, Integers, integers, is_in, run_starts
@@ -24,17 +23,16 @@ from cluster.spark.pipeline.files import DataFile
 from cluster.spark.pipeline.folder import Folder
 from cluster.spark.pipeline.periods import END_US, Grid
 from cluster.spark.pipeline.series import Keys, Series
-from cluster.spark.pipeline.stored import conformed, rows_of, windows_of
-from cluster.spark.pipeline.windows import COUNTED, NONE, NUMBERS, Reach, Windows, reach, settle, union
+from cluster.spark.pipeline.stored import NAMING, conformed, rows_of, windows_of
+from cluster.spark.pipeline.windows import NONE, NUMBERS, Reach, Windows, keep_expired_steps, reach, settle, union
 
 CACHED_FILES = 24
-INDEXED_FILES = 20_000
 
 _PUBLIC = [name for name in NUMBERS if not name.startswith("_") and name not in (START, VERSION)]
 _INTERNAL = [name for name in NUMBERS if name.startswith("_")]
 _SUMS = ("sum", "mean", "increase", "_inner_increase")
-_key_hashes: dict[str, Integers] = {}
-"""The keys of each file seen lately, by its unique path. Without them, every new device would cause a read of all."""
+_series_in: dict[tuple[str, str], dict[str, Integers]] = {}
+"""By table and path, hashes of the series in each file seen so far. Without them, a new device would read all files."""
 
 
 class Target(NamedTuple):
@@ -62,6 +60,9 @@ class Draft:
         self._keys, self._expires = keys or Keys(), expires
         self._end_of = cache(lambda start: grid.ceiling(start + 1))
         self._cached: dict[DataFile, pa.Table] = {}  # the rows of recently read files
+        table = str(self._folder.lake), self._folder.name
+        known = _series_in.get(table, {})
+        self._series_in = _series_in[table] = {one.path: known[one.path] for one in self.files if one.path in known}
 
     def find(self, wanted: Windows) -> Windows:
         search = _Search(self.series, wanted)
@@ -76,6 +77,13 @@ class Draft:
             rows = rows.filter((low <= starts) & (starts < high) & keys.select(rows["key"]))
             yield union(windows_of(rows, self.series))
 
+    def starts_between(self, low: int, high: int) -> Integers:
+        """Return the periods in a range of time that have a window of any key, also of those outside this draft."""
+        starts = NONE[START]
+        for file in (one for one in self.files if one.first_us < high and low <= one.last_us):
+            starts = np.union1d(starts, integers(self._read_names(file)[START]))
+        return starts[(low <= starts) & (starts < high)]
+
     def put(self, windows: Windows, gone: Windows = NONE) -> None:
         """Store and delete windows, and correct the public columns of their neighbours."""
         if not len(touched := union(windows, gone)):
@@ -84,7 +92,8 @@ class Draft:
         stored, chain, is_affected = self._with_neighbours(windows, gone, search)
         self._settle(chain)
         if self._expires:
-            self._keep_expired_steps(chain, stored)
+            self._settle(alone := stored.copy())
+            keep_expired_steps(chain, stored, alone)
         new = chain.where(is_affected)
         is_changed = self._set_versions(new, stored.aligned(new))
         self._record_replaced(gone[START])
@@ -93,9 +102,9 @@ class Draft:
 
     def delete(self, keys: Keys, before_us: int = END_US) -> int:
         """Delete the windows of some keys that start before a time, and return their number."""
-        count, hashes = 0, None if keys.only is None else _hashes(keys.only.to_pylist())
+        count = 0
         for file in [one for one in self.files if one.first_us < before_us]:
-            if hashes is not None and not self._has_any(file, hashes):
+            if not keys.select(self._read_names(file)["key"]).any():
                 continue
             rows = self._read(file)
             starts = integers(rows[START])
@@ -107,7 +116,7 @@ class Draft:
 
     def keep(self, file: DataFile, selections: Sequence[Keys]) -> None:
         """Copy the windows of some keys from a file that the draft of other keys has replaced."""
-        names = self._read_keys(file)
+        names = self._read_names(file)["key"]
         if any(one.select(names).any() for one in selections):
             rows = self._read(file)
             self._write(rows.filter(np.any([one.select(rows["key"]) for one in selections], axis=0)))
@@ -141,18 +150,6 @@ class Draft:
     def _settle(self, chain: Windows) -> None:
         starts, indexes = np.unique(chain[START], return_inverse=True)
         settle(chain, np.array([self._end_of(one) for one in starts.tolist()], np.int64)[indexes])
-
-    def _keep_expired_steps(self, chain: Windows, stored: Windows) -> None:
-        """Let the oldest window of a series keep what it has counted from a predecessor that has expired since."""
-        alone = stored.copy()
-        self._settle(alone)
-        oldest = chain.where(run_starts(chain["series"]))
-        was_oldest = run_starts(stored["series"]) & stored.among(oldest)
-        at = np.searchsorted(chain["id"], stored["id"][was_oldest])
-        for name in COUNTED:
-            chain[name][at] += np.nan_to_num(stored[name] - alone[name])[was_oldest]
-        inherited_gaps = np.where(stored["gap_s"] > alone["gap_s"], stored["gap_s"], 0)
-        chain["gap_s"][at] = np.maximum(chain["gap_s"][at], inherited_gaps[was_oldest])
 
     def _set_versions(self, new: Windows, old: Windows) -> Flags:
         """Give the windows with other public values the next version, and mark those that must be written."""
@@ -203,25 +200,25 @@ class Draft:
             self._write(pa.concat_tables(map(self._read, small)), small)
 
     def _load(self, file: DataFile, search: _Search) -> Windows:
-        """Return a file's windows of the keys that are searched for."""
+        """Return a file's windows of the series that are searched for."""
         if not self._has_any(file, search.hashes):
             return NONE
         rows = self._read(file)
         indexes = np.flatnonzero(search.keys.select(rows["key"]))
         windows = windows_of(rows.take(indexes), self.series)
-        search.loaded[file] = windows["id"], indexes
-        return windows
+        is_searched = is_in(windows["series"], search.series)
+        search.loaded[file] = windows["id"][is_searched], indexes[is_searched]
+        return windows.where(is_searched)
 
     def _has_any(self, file: DataFile, hashes: Integers) -> bool:
-        if (known := _key_hashes.get(file.path)) is None:
-            if len(_key_hashes) >= INDEXED_FILES:
-                del _key_hashes[next(iter(_key_hashes))]
-            known = _key_hashes[file.path] = np.sort(_hashes(self._read_keys(file).to_pylist()))
-        return bool(is_in(hashes, known).any())
+        if file.path not in self._series_in:
+            names = self._read_names(file)
+            self._series_in[file.path] = np.unique(_hashes(names["key"], names["quantity"]))
+        return bool(is_in(hashes, self._series_in[file.path]).any())
 
-    def _read_keys(self, file: DataFile) -> pa.Array:
+    def _read_names(self, file: DataFile) -> pa.Table:
         with self._folder.open(file) as parquet:
-            return pc.unique(parquet.read(["key"], use_threads=False)["key"].cast(pa.string()))
+            return conformed(parquet.read(NAMING, use_threads=False))
 
     def _read(self, file: DataFile) -> pa.Table:
         if file not in self._cached:
@@ -242,22 +239,27 @@ class Draft:
 
 
 class _Search:
-    """The keys of some windows, and where their stored windows have been found."""
+    """The series of some windows, and where their stored windows have been found."""
 
-    def __init__(self, series: Series, touched: Windows) -> None:
+    def __init__(self, numbering: Series, touched: Windows) -> None:
         self.touched = touched
-        self._series = touched["series"][run_starts(touched["series"])]
-        names, self._key_indexes = series.keys.distinct(series.key_of(self._series))
-        self.keys, self.hashes = Keys().among(names), _hashes(names)
+        self.series = touched["series"][run_starts(touched["series"])]
+        keys, quantities = numbering.columns(self.series)
+        self.keys, self.hashes = Keys(only=keys.unique()), _hashes(keys, quantities)
         self.loaded: dict[DataFile, tuple[Integers, Integers]] = {}
-        """The ids of the windows that each file has of these keys, and their indexes among its rows."""
+        """The ids of the windows that each file has of these series, and their indexes among its rows."""
 
     def hashes_of(self, series: Integers) -> Integers:
-        return self.hashes[self._key_indexes[np.searchsorted(self._series, series)]]
+        return self.hashes[np.searchsorted(self.series, series)]
 
 
-def _hashes(names: Iterable[str]) -> Integers:
-    return np.array([hash(one) >> 32 for one in names], np.int32)
+def _hashes(keys: pa.ChunkedArray, quantities: pa.ChunkedArray) -> Integers:
+    hashes = np.zeros(len(keys), np.int64)
+    for column in (keys, quantities):
+        encoded = column.combine_chunks().dictionary_encode()
+        own = np.array([hash(one) for one in encoded.dictionary.to_pylist()], np.int64)
+        hashes = 3 * hashes + own[np.asarray(encoded.indices)]
+    return np.asarray(hashes.astype(np.int32))  # half the memory; a collision only costs a read
 
 
 def _distance(file: DataFile, starts: Integers) -> int:

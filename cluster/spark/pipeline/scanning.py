@@ -27,7 +27,7 @@ from cluster.spark.pipeline.state import State
 from cluster.spark.pipeline.windows import Readings
 
 SLICE_CELLS = 16_000_000  # the rows times columns that are in memory at once
-PART_VALUES = 200_000  # about how many readings a part of a slice has
+PART_VALUES = 250_000  # about how many values of attributes a part of a slice has
 SAMPLED_FILES = 16
 _KEY = " key"  # a temporary column, whose name no table's column can have
 
@@ -44,7 +44,7 @@ class Source(NamedTuple):
 
 class Slice(NamedTuple):
     parts: Iterator[Readings]
-    """The slice's readings. Those of one key are in one part."""
+    """The slice's readings. Those of one window are in one part."""
     end: int
     """The moment (`periods.py`) before which all rows have been read."""
 
@@ -56,6 +56,7 @@ class Scanner:
     series: Series
     report_progress: Callable[[], None]
     rows_read: int = 0
+    counts_repeats: bool = False  # as the aggregates of formats 1 and 2 did
 
     def scan(self, spans: Sequence[int], keys: Keys, after: float = -np.inf, upto: float = np.inf) -> Iterator[Slice]:
         """Yield the readings of some keys in the order of time.
@@ -175,10 +176,11 @@ class Scanner:
         keys = key_numbers[ranks[order]]
         identities = self._order_repeats(rows, order, run_starts(keys, times[order]))
 
-        values = sum(len(rows) - one.null_count for one in rows.columns if one.type == pa.float64())
+        attributes = [name for name in rows.column_names if name not in (TIME, *ACCEPTED_ORDER)]
+        values = sum(len(rows) - rows[name].null_count for name in attributes)
         part_rows = max(len(rows) * PART_VALUES // max(values, len(rows)), 1)
-        key_firsts = np.flatnonzero(run_starts(keys))
-        cuts = key_firsts[run_starts(key_firsts // part_rows)]
+        window_firsts = np.flatnonzero(run_starts(keys, starts[order]))
+        cuts = window_firsts[run_starts(window_firsts // part_rows)]
         for first, stop in pairwise([*cuts.tolist(), len(rows)]):
             at = order[first:stop]
             part = _SortedRows(keys[first:stop], starts[at], times[at], identities[first:stop])
@@ -203,7 +205,7 @@ class Scanner:
     def _readings(self, rows: pa.Table, part: _SortedRows) -> Readings | None:
         names, indexes, values = [], [], []
         for quantity, at, numbers in quantities(rows, self.source.state, self.source.settings):
-            is_latest = np.roll(run_starts(part.identities[at]), -1)
+            is_latest = np.roll(run_starts(part.identities[at]), -1) | self.counts_repeats
             names.append(quantity)
             indexes.append(at[is_latest])
             values.append(numbers[is_latest])

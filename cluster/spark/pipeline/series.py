@@ -67,9 +67,9 @@ class Names:
         distinct, indexes = np.unique(numbers, return_inverse=True)
         return [self._names[one] for one in distinct.tolist()], indexes
 
-    def column(self, numbers: Integers) -> pa.Array:
+    def column(self, numbers: Integers) -> pa.ChunkedArray:
         names, indexes = self.distinct(numbers)
-        return pa.array(names, pa.string()).take(indexes)
+        return pa.chunked_array([pa.array(names, pa.string()).take(indexes)])
 
 
 class Series:
@@ -91,5 +91,7 @@ class Series:
     def key_of(self, series: Integers) -> Integers:
         return self._pairs[series] >> _QUANTITY_BITS
 
-    def quantity_of(self, series: Integers) -> Integers:
-        return self._pairs[series] & (2**_QUANTITY_BITS - 1)
+    def columns(self, series: Integers) -> tuple[pa.ChunkedArray, pa.ChunkedArray]:
+        """Return the key and the quantity of each series."""
+        quantities = self._pairs[series] & (2**_QUANTITY_BITS - 1)
+        return self.keys.column(self.key_of(series)), self.quantities.column(quantities)

@@ -7,11 +7,13 @@ import numpy as np
 import pyarrow as pa
 
 from cluster.spark.pipeline.arrays import ARROW_TYPES, Flags, integers
-from cluster.spark.pipeline.columns import AGGREGATE, EDGES, START
+from cluster.spark.pipeline.columns import AGGREGATE, EDGES, START, VERSION
 from cluster.spark.pipeline.periods import BEGIN_US, END_US
 from cluster.spark.pipeline.series import Series
 from cluster.spark.pipeline.windows import INTEGERS, NUMBERS, Windows
 
+NAMING = ["key", "quantity", START]
+"""The columns that identify a window. A row of another program that lacks one is ignored."""
 _RESTARTS = "_resets"
 """In format 2, the amount that a counter's restarts within the window hide."""
 _UNKNOWN_TIMES = {"_first_time": BEGIN_US - 1, "_last_time": END_US}
@@ -34,7 +36,10 @@ def conformed(rows: pa.Table) -> pa.Table:
         converted = dict.fromkeys(EDGES[1:4], first) | dict.fromkeys(EDGES[4:-1], last)
         for name, values in (converted | {"_inner_increase": last - first + restarts}).items():
             columns[name] = pa.array(np.where(is_format_2, values, np.asarray(columns[name])), from_pandas=True)
-    return pa.table(columns)
+    columns[VERSION] = columns[VERSION].fill_null(0)
+    table = pa.table(columns)
+    is_named = np.all([np.asarray(table[name].is_valid()) for name in NAMING], axis=0)
+    return table if is_named.all() else table.filter(is_named)
 
 
 def is_older(windows: Windows) -> Flags:
@@ -54,10 +59,7 @@ def windows_of(rows: pa.Table, series: Series) -> Windows:
 
 
 def rows_of(windows: Windows, series: Series) -> pa.Table:
-    columns = {
-        "key": series.keys.column(series.key_of(windows["series"])),
-        "quantity": series.quantities.column(series.quantity_of(windows["series"])),
-    }
+    columns = dict(zip(("key", "quantity"), series.columns(windows["series"]), strict=True))
     for name in NUMBERS:
         is_null = windows[name] == _UNKNOWN_TIMES[name] if name in _UNKNOWN_TIMES else None
         if name not in INTEGERS and name not in _NEVER_NULL:

@@ -212,6 +212,35 @@ def _longest_gaps_s(chain: Windows, ends: Integers, starts_series: Flags) -> Val
     return np.asarray(np.where(ends_in_gap, (np.maximum(following, ends) - chain["_last_time"]) / SECOND_US, longest_s))
 
 
+def keep_expired_steps(chain: Windows, stored: Windows, alone: Windows) -> None:
+    """Let the oldest windows of a series keep what they have counted from readings whose windows have expired since.
+
+    That is the difference between the `stored` windows and the same ones, settled `alone`. It no longer applies once
+    the first values of the series change, and the step from the expired reading is then lost.
+    """
+    if not (len(stored) and len(chain)):
+        return
+    (old_series, old_values, preceding), (new_series, new_values, _) = _first_values(stored), _first_values(chain)
+    new_values = new_values.take(np.searchsorted(new_series, old_series), axis=1, mode="clip")
+    unchanged_series = old_series[np.all(np.isnan(old_values) | (old_values == new_values), axis=0)]
+    is_kept = (preceding < LOOK_BACK) & is_in(stored["series"], unchanged_series) & stored.among(chain)
+    at = np.searchsorted(chain["id"], stored["id"][is_kept])
+    for name in COUNTED:
+        chain[name][at] += np.nan_to_num(stored[name] - alone[name])[is_kept]
+    inherited_gaps_s = np.where(stored["gap_s"] > alone["gap_s"], stored["gap_s"], 0)
+    chain["gap_s"][at] = np.maximum(chain["gap_s"][at], inherited_gaps_s[is_kept])
+
+
+def _first_values(chain: Windows) -> tuple[Integers, Values, Integers]:
+    """Return the series, the first four values of each or NaN, and how many edges precede each window in its series."""
+    values, firsts = _edges(chain)
+    starts_series = run_starts(chain["series"])
+    series_firsts, places = firsts[starts_series], np.arange(LOOK_BACK + 1)[:, np.newaxis]
+    exists = places < run_lengths(series_firsts, len(values))
+    leading = np.where(exists, values.take(series_firsts + places, mode="clip"), np.nan)
+    return chain["series"][starts_series], leading, firsts - series_firsts[np.cumsum(starts_series) - 1]
+
+
 class Reach(NamedTuple):
     """What follows from a change of some windows in a chain."""
 
