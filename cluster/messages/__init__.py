@@ -27,6 +27,7 @@
     users           distribution of users and permissions
     reload          distribution of a reloaded configuration
     conditions      distribution and control of defined conditions
+    erasures        the request to erase devices; import it from its module
     groups          the members and partitions of worker groups
     events          the inputs of state machines
     instructions    their outputs

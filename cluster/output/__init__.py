@@ -18,6 +18,10 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     slot_log      commits segments, and fences old writers
     publishing    copies manifests from a store to object storage
     tidying       compaction and retention
+    erasures      stores the requests to erase devices
+    devices       finds the device of each row
+    redacting     replaces erased rows with placeholders
+    purging       rewrites the segments that have erased rows
     space         divides the disk between the log and delivery
     leases        keeps retention from deleting what another cluster would keep
     loss_guard    detects rows that were lost to a power failure or a full disk

@@ -11,7 +11,7 @@ A writer whose files and locks are in another folder is found by its record in t
 """
 
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -136,6 +136,31 @@ def compact(disk: Disk, local: LocalDisk, below_bytes: int, to_bytes: int, grace
             except (OutputError, OSError) as error:
                 done[slot] = Compacted(str(error), failed=True)
     return done
+
+
+def purge(disk: Disk, local: LocalDisk, slot: int) -> bool:
+    """Run `purge_slot` on a log, or return False if it has a writer."""
+    owner = local.try_lock(f"{slot_folder(slot)}/owner")
+    if owner is None:
+        return False
+    with owner:
+        check_writer(disk, local, slot)
+        try:
+            purge_slot(SlotWriter(disk, local, slot, Claim("purge", 0)))
+        except FencedError:
+            return False  # an exit point has taken over the slot
+    return True
+
+
+def purge_slot(writer: SlotWriter, keep_alive: Callable[[], None] = lambda: None) -> None:
+    """Run one step of purging, delete the replaced files, and close the writer. Raises OutputError or OSError."""
+    try:
+        writer.seal_all(keep_alive)
+        writer.log.pause = keep_alive
+        writer.tidying.purge(time.time())
+        writer.tidying.finish(keep_alive)
+    finally:
+        writer.close()
 
 
 def compact_slot(writer: SlotWriter, grace_s: float) -> Compacted:

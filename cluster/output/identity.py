@@ -11,7 +11,7 @@ former ID only for the rows that both logs share.
 """
 
 import secrets
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -24,7 +24,11 @@ _CURRENT, _FORMER = "id-", "former-"
 
 def log_ids(disk: ReadableDisk) -> list[str]:
     """Return the log's IDs in ascending order. A log that only a release without IDs has written has none."""
-    return [name.removeprefix(_CURRENT) for name in disk.names(FOLDER) if name.startswith(_CURRENT)]
+    return ids_among(disk.names(FOLDER))
+
+
+def ids_among(names: Iterable[str]) -> list[str]:
+    return [name.removeprefix(_CURRENT) for name in names if name.startswith(_CURRENT)]
 
 
 def ensure_id(disk: Disk) -> None:

@@ -107,7 +107,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, tag="change", tag_field=
     """A manifest line that atomically adds and removes segments, and updates the offsets `first` and `next`."""
 
     why: str
-    """`seal` (new rows), `compact`, `expire`, `count` (records the decoded size of a segment), or `drop`."""
+    """`seal` (new rows), `compact`, `expire`, `erase`, `count` (records the decoded size of a segment), or `drop`."""
     first: int
     next: int
     added: list[Segment] = []

@@ -10,6 +10,7 @@ The last row of each decoded batch is merged even if it does not match, as a *pr
 advances the offsets, so that a read in which nothing matches still ends after a bounded amount of work.
 """
 
+import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -25,13 +26,15 @@ from cluster.language import decode_normal
 from cluster.language.denormalise import tree_of_normal
 from cluster.language.inputs import extra_work
 from cluster.messages import PastRead, ReadPast, Stamp, StoredRows
-from cluster.output.decoding import scan_batches
 from cluster.output.disk import Disk
+from cluster.output.erasures import read_erasures
 from cluster.output.errors import OutputError
 from cluster.output.evaluate import COLUMNS, halves, true_rows
 from cluster.output.manifest import Segment
 from cluster.output.payloads import lack_payloads, payloads_of
 from cluster.output.reader import Log
+from cluster.output.redacting import has_publication
+from cluster.output.remote_disk import RemoteDisk
 from cluster.output.rows import fixed
 from cluster.rules.keys import publisher_bit
 
@@ -41,6 +44,8 @@ SCAN_ROWS = 32_768
 """The number of rows that are decoded and filtered at once."""
 BATCH_ROWS, BATCHES = 512, 8
 """Maximum rows per batch, and maximum batches or decoding steps per read."""
+REMOTE_LIST_S = 1.0
+"""The minimum interval at which a scan searches object storage for new erasures."""
 
 _SCALARS = ["offset", "slot", "epoch", "publisher", "instance", "sequence", "time_accepted", "time_released"]
 _STAMPS = ["offset", "epoch", "time_released"]
@@ -61,10 +66,10 @@ class PastReader:
     def read(self, request: ReadPast) -> PastRead:
         """Return the next matching rows, or the reason why the output cannot be read now."""
         scan = self._scans.pop(request.reader, None)
-        if scan is not None and scan.request != request:
-            scan.close()
-            scan = None
         try:
+            if scan is not None and (scan.request != request or scan.misses_erasure()):
+                scan.close()
+                scan = None
             scan = scan or _Scan(self._disk, request)
             read = scan.read()
         except _ReplacedError:
@@ -88,6 +93,7 @@ class _Scan:
         self.request = request
         self._log = log = Log(disk)
         log.refresh()
+        self._listed_s = time.monotonic()
         form = decode_normal(request.normal_form)
         self._tree = tree_of_normal(form)
         self._step_rows = max(SCAN_ROWS // (1 + extra_work(form)), 1)  # so that a costly filter delays no other replay
@@ -113,6 +119,13 @@ class _Scan:
             self.request = request._replace(end=ends, until=None)
         self._merged = _merged([self._read_slot(slot) for slot in sorted(request.end)], self._release_order)
         self._rest: pa.RecordBatch | None = None  # merged rows that did not fit in the previous batch
+
+    def misses_erasure(self) -> bool:
+        """Return whether devices were erased since the scan began, so that it may have decoded their rows."""
+        if isinstance(self._log.disk, RemoteDisk) and time.monotonic() - self._listed_s < REMOTE_LIST_S:
+            return False
+        self._listed_s = time.monotonic()
+        return read_erasures(self._log.disk).digest != self._log.erasures.digest
 
     def read(self) -> PastRead:
         request = self.request
@@ -199,7 +212,7 @@ class _Scan:
         self, segment: Segment, offsets: range, columns: list[str], convert: Callable[[pa.RecordBatch], pa.RecordBatch]
     ) -> Iterator[pa.RecordBatch]:
         try:
-            for batch in scan_batches(self._log.disk, segment, columns, self._step_rows, offsets):
+            for batch in self._log.scan(segment, columns, self._step_rows, offsets):
                 yield convert(batch)
         except FileNotFoundError:
             self._log.refresh_slot(segment.slot)
@@ -215,6 +228,8 @@ class _Scan:
         for restart_us, stop_us in self._stops_us.items():
             self._stops_us[restart_us] = int(accepted.max(where=accepted < restart_us, initial=stop_us))
         matches = (accepted >= self.request.since_us) & (accepted < self.request.before_us)
+        if self._log.erasures.requests:
+            matches &= has_publication(batch)
         if (buckets := self.request.buckets) is not None:
             publishers = batch.column("publisher").dictionary_encode()
             is_own = np.array([bool(buckets & publisher_bit(one)) for one in publishers.dictionary.to_pylist()])

@@ -7,9 +7,10 @@
 
 A reader needs no running cluster, only each slot's newest manifest. If compaction has deleted a listed file, the reader
 reloads the manifest and reads the same rows from the merged segment. Rows deleted by retention raise OffsetsGoneError.
+Erased rows are skipped, whether or not their bytes are still in a file (`erasures.py`).
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -17,12 +18,16 @@ from typing import NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from cluster.output.decoding import read_batches, read_segment
+from cluster.output import redacting
+from cluster.output.decoding import read_batches, read_segment, scan_batches
 from cluster.output.disk import Disk, ReadableDisk, open_disk
+from cluster.output.erasures import Erasures, Purged, delivered_names, read_erasures, read_purged
 from cluster.output.errors import OffsetsGoneError, OutputError
-from cluster.output.identity import log_ids
+from cluster.output.identity import ids_among
 from cluster.output.manifest import FOLDER, Lost, Manifest, Segment, newest, read_manifest, slot_folder, slots_in
+from cluster.output.rows import flags
 from cluster.output.schema import SCHEMA
+from cluster.output.segments import ROW_GROUP
 
 _ATTEMPTS = 5
 """Maximum number of attempts when files are replaced between listing and reading them."""
@@ -42,8 +47,12 @@ class Log:
         self.disk = disk
         self.ids: list[str] = []
         """The IDs by which the log is known; see `identity.py`."""
+        self.delivered_erasures: list[str] = []
+        """The names of the erasures that the connection points have carried out too."""
         self._manifests: dict[int, Manifest] = {}
         self._torn: dict[int, int] = {}
+        self._erasures: Erasures | None = None  # None until the first use or `refresh`
+        self._purged: dict[int, Purged] = {}  # by slot; read at the first use after a `refresh`
 
     def refresh(self, listing: ReadableDisk | None = None) -> None:
         """Reload the manifests (segment lists) of all exit points, from a `SharedListing` if one is given.
@@ -54,10 +63,26 @@ class Log:
         files = self.disk if listing is None else listing
         for slot in slots_in(files):
             self._reload(slot, files)
-        ids = log_ids(files)  # after the manifests, which may already be those of another log
+        listed = files.names(FOLDER)
+        ids = ids_among(listed)  # after the manifests, which may already be those of another log
         if not set(self.ids) <= set(ids):
             raise OutputError("was deleted or replaced by another log while it was read", file=str(self.disk))
-        self.ids = ids
+        self.ids, self._erasures, self._purged = ids, read_erasures(files, listed), {}
+        self.delivered_erasures = delivered_names(listed)
+
+    @property
+    def erasures(self) -> Erasures:
+        if self._erasures is None:
+            self._erasures = read_erasures(self.disk)
+        return self._erasures
+
+    def needs_redaction(self, segment: Segment) -> bool:
+        """Return whether a segment's file may still have erased readings."""
+        if not self.erasures.reach(segment):
+            return False
+        if segment.slot not in self._purged:
+            self._purged[segment.slot] = read_purged(self.disk, segment.slot)
+        return self._purged[segment.slot].get(segment.path) != self.erasures.digest
 
     def refresh_slot(self, slot: int) -> None:
         """Reload one exit point's manifest (segment list). Raises OutputError if it is corrupt."""
@@ -124,8 +149,15 @@ class Log:
             OutputError: The file does not match the manifest.
             OffsetsGoneError: Retention has deleted the rows.
         """
-        found = self._resolve(segment, filter, lambda one, wanted: read_segment(self.disk, one, columns, wanted))
-        return pa.concat_tables(found)
+
+        def read(one: Segment, wanted: pc.Expression | None) -> pa.Table:
+            if not self.erasures.reach(one):
+                return read_segment(self.disk, one, columns, wanted)
+            names = columns or SCHEMA.names
+            stored = read_segment(self.disk, one, self._with_needed(one, names), wanted)
+            return pa.Table.from_batches(self._visible(one, stored.to_batches(), names), stored.select(names).schema)
+
+        return pa.concat_tables(self._resolve(segment, filter, read))
 
     def batches(
         self,
@@ -135,9 +167,49 @@ class Log:
         rows_max: int = 16_384,
     ) -> Iterator[pa.RecordBatch]:
         """Yield a segment's rows in batches, to bound memory use. `filter` may use only scalar columns."""
-        read = partial(read_batches, self.disk, columns=columns, rows_max=rows_max)
-        for found in self._resolve(segment, filter, read):
+        for found in self._resolve(segment, filter, partial(self._read_visible, columns=columns, rows_max=rows_max)):
             yield from found
+
+    def stored_batches(self, segment: Segment) -> Iterator[pa.RecordBatch]:
+        """Yield a segment's rows as they are stored, including erased ones and placeholders."""
+        for found in self._resolve(segment, None, partial(read_batches, self.disk)):
+            yield from found
+
+    def scan(self, segment: Segment, columns: list[str], rows_max: int, offsets: range) -> Iterator[pa.RecordBatch]:
+        """Like `scan_batches`, but with a placeholder for each erased row."""
+        if not self.needs_redaction(segment):
+            return scan_batches(self.disk, segment, columns, rows_max, offsets)
+        needed, erased = self._with_needed(segment, columns), self.erasures.devices
+        stored = read_batches(self.disk, segment, columns=needed, rows_max=rows_max, offsets=offsets)
+        return (redacting.redacted(rows, erased).select(columns) for rows in stored)
+
+    def _read_visible(
+        self,
+        segment: Segment,
+        filter: pc.Expression | None,
+        columns: list[str] | None,
+        rows_max: int = ROW_GROUP,
+        offsets: range | None = None,
+    ) -> Iterator[pa.RecordBatch]:
+        """Like `read_batches`, but without the erased rows."""
+        read = partial(read_batches, self.disk, segment, filter, rows_max=rows_max, offsets=offsets)
+        if not self.erasures.reach(segment):
+            return read(columns=columns)
+        names = columns or SCHEMA.names
+        return self._visible(segment, read(columns=self._with_needed(segment, names)), names)
+
+    def _with_needed(self, segment: Segment, columns: list[str]) -> list[str]:
+        """Add the columns that show which rows are erased."""
+        return list(dict.fromkeys([*columns, *(redacting.COLUMNS if self.needs_redaction(segment) else ["publisher"])]))
+
+    def _visible(
+        self, segment: Segment, stored: Iterable[pa.RecordBatch], columns: list[str]
+    ) -> Iterator[pa.RecordBatch]:
+        """Remove the erased rows and the placeholders from batches that have the columns of `_with_needed`."""
+        if self.needs_redaction(segment):
+            stored = map(partial(redacting.redacted, erased=self.erasures.devices), stored)
+        visible = (rows.select(columns).filter(flags(redacting.has_publication(rows))) for rows in stored)
+        return filter(len, visible)
 
     def _resolve[Result](
         self, segment: Segment, filter: pc.Expression | None, read: Callable[[Segment, pc.Expression | None], Result]
@@ -176,7 +248,8 @@ class Log:
     def rows(self, slot: int, first: int, stop: int, columns: list[str] | None = None) -> Iterator[pa.Table]:
         """Yield the rows of an exit point's log with offsets in [first, stop), as tables of up to about 32 MiB.
 
-        Offsets ascend within a segment, but segments of different days may overlap. Raises as `read`.
+        Offsets ascend within a segment, but segments of different days may overlap. The offsets of erased rows are
+        missing. Raises as `read`.
         """
         manifest = self._manifests[slot]
         if first < manifest.first:
@@ -185,7 +258,7 @@ class Log:
             inside = first <= segment.first and segment.last < stop
             offsets = None if inside else range(first, stop)
             empty = True
-            read = partial(read_batches, self.disk, columns=columns, offsets=offsets)
+            read = partial(self._read_visible, columns=columns, offsets=offsets)
             for batches in self._resolve(segment, None, read):
                 for batch in batches:
                     empty = False

@@ -19,6 +19,8 @@
 With `output.payloads`, `strings` also has the content of an MQTT message, as one entry (see `wire/content.py`).
 In other rows, that entry is absent or only a mark, such as that of a will.
 
+A row whose publisher is NO_PUBLISHER is the placeholder of an erased publication (`redacting.py`).
+
 Each attribute appears in only one column. The partition column `date`, the UTC day of time_accepted, is stored in the
 folder name instead of the file.
 """
@@ -59,6 +61,8 @@ SCHEMA = pa.schema(
         pa.field("clients", _list(pa.string()), nullable=False),
     ]
 )
+
+NO_PUBLISHER = ""
 
 PLAIN = SCHEMA.names[: SCHEMA.names.index("numbers")]
 """The names of the scalar columns."""

@@ -1,8 +1,9 @@
-"""Compaction and retention of segments. Rows and their offsets never change.
+"""Compaction and retention of segments. Offsets never change, and rows only if they are erased.
 
     merge    adjacent small segments of one day, once there are 16 or their total is no longer small
     split    an old segment whose decoded rows would take too much memory
     expire   the oldest segments, while they are older than `age_s` or the total size exceeds `bytes`
+    purge    the segments that have erased readings (`purging.py`)
 
 Replaced files stay for a grace period, for readers with an older manifest, or until the writer stops. A segment is
 small only if its file size, row count and decoded size all are. Rows are copied one batch at a time. Unreadable
@@ -24,6 +25,7 @@ from cluster.output.decoding import measure, read_batches
 from cluster.output.errors import ObjectStorageError, OutputError
 from cluster.output.leases import Leases
 from cluster.output.manifest import Change, Manifest, Segment, read_newest
+from cluster.output.purging import Purging
 from cluster.output.slot_log import SlotLog
 
 MERGE_COUNT = 16
@@ -106,7 +108,8 @@ class Tidying:
         self._swept_s = self._fully_swept_s = -math.inf
         self.merged = 0
         self.skipped: dict[str, str] = {}
-        """The reason why each skipped segment could not be merged, by path."""
+        """The reason why each skipped segment could not be merged or purged, by path."""
+        self._purging = Purging(log, self.skipped)
         self.first_expired: list[Segment] = []
         """What this writer's retention deleted the first time, for the operator."""
         self.held_bytes, self.held_reason = 0, ""
@@ -128,8 +131,13 @@ class Tidying:
                 self._fully_swept_s = now_s
         count_min = 2 if everything else MERGE_COUNT
         worked = self._expire(now_s) or self._measure_one() or self._merge(now_s, count_min, spare_bytes)
+        worked |= self.purge(now_s, spare_bytes)
         self._log.publish()
         return worked
+
+    def purge(self, now_s: float, spare_bytes: float = math.inf) -> bool:
+        """Remove erased readings from the next few segments, and return False if none was due. Raises as `step`."""
+        return self._purging.step(now_s, spare_bytes, lambda path: self._delete_later([path], now_s))
 
     def finish(self, keep_alive: Callable[[], None] = lambda: None) -> None:
         """Delete this slot's unlisted files without a grace period, before the writer stops.

@@ -1,7 +1,8 @@
 """A read-only integrity check of the matched output, for `kittiwake output verify`.
 
     problem   rows are lost, duplicated, changed or out of order, or a file is unreadable
-    note      nothing is lost: rows that wait to be sealed, a torn write, or a file that no manifest lists
+    note      nothing is lost: rows that wait to be sealed, a torn write, a file that no manifest lists, or
+              an erasure that is in progress
 
 Plain Parquet readers count the rows of a segment that no manifest lists. That is a problem if the slot's last writer
 has stopped cleanly, because the slot may never get another one.
@@ -9,6 +10,7 @@ has stopped cleanly, because the slot may never get another one.
 A log that is being written may show temporary notes.
 """
 
+from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple
@@ -16,6 +18,7 @@ from typing import NamedTuple
 import numpy as np
 import pyarrow as pa
 
+from cluster.helpers.quantities import plural
 from cluster.output.continuity import all_slots, check_manifest, segment_named
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk
 from cluster.output.errors import OffsetsGoneError, OutputError
@@ -23,8 +26,9 @@ from cluster.output.extent import read_extent
 from cluster.output.manifest import DAMAGED, STORE_MARKER, Segment, read_newest, slot_folder
 from cluster.output.number_set import NumberSet
 from cluster.output.reader import Log
-from cluster.output.rows import int64s
-from cluster.output.segments import ROW_GROUP, by_day
+from cluster.output.redacting import has_publication
+from cluster.output.rows import flags, int64s
+from cluster.output.segments import by_day
 from cluster.output.write_ahead import file_named, read_wal
 
 NO_SLOT = -1
@@ -86,11 +90,11 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
             listed.add(segment.path)
             checked = _SegmentCheck(segment)
             try:
-                for batch in log.batches(segment, rows_max=ROW_GROUP):
+                for batch in log.stored_batches(segment):
                     table = pa.Table.from_batches([batch])
                     checked.add(table)
                     offsets.add(int64s(table.column("offset")))
-                    publications.add(table)
+                    publications.add(table.filter(flags(has_publication(table))))
             except OffsetsGoneError:
                 continue  # deleted by retention during the check
             except OutputError as error:
@@ -102,6 +106,7 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
             segments += 1
         findings += _check_offsets(offsets, log, slot)
     findings += publications.findings()
+    findings += _check_erasures(log)
     findings += _check_unlisted(disk, write_ahead, log, listed)
     findings += _check_write_ahead(local or disk, log)
     return Verified(rows, segments, findings)
@@ -203,6 +208,16 @@ def _by_publisher(table: pa.Table) -> Iterator[tuple[tuple[str, int], np.ndarray
         if len(group):
             name, instance = divmod(int(code[group[0]]), len(instances.dictionary))
             yield (names.dictionary[name].as_py(), int(instances.dictionary[instance].as_py())), sequences[group]
+
+
+def _check_erasures(log: Log) -> Iterator[Finding]:
+    try:
+        unpurged = Counter(one.slot for one in log.segments() if log.needs_redaction(one))
+    except OutputError as error:
+        yield _problem(NO_SLOT, error.file, error.reason)
+        return
+    for slot, count in unpurged.items():
+        yield _note(slot, "", f"{plural(count, 'segment')} may still have the bytes of erased readings")
 
 
 def _check_unlisted(disk: Disk, local: ReadableDisk | None, log: Log, listed: set[str]) -> Iterator[Finding]:

@@ -28,6 +28,7 @@ session_writer        commits write batches to either store, on a thread
 session_import        copies the sessions from SQLite to PostgreSQL
 store_import          imports a whole data directory, and keeps a cluster from starting without that data
 output_writer         an exit point's matched output
+idle_slots            purges erased readings from the logs that have no exit point
 output_space          the disk space that this output may use
 owner_records         the records of who owns a data directory, an output or a table
 output_lock           marks the matched output as in use

@@ -15,6 +15,7 @@ from cluster.config import Config
 from cluster.helpers.files import exists
 from cluster.output.continuity import check_manifests
 from cluster.output.disk import Disk, LocalDisk, write_whole
+from cluster.output.erasures import delivery_files, request_files
 from cluster.output.errors import OutputError
 from cluster.output.identity import id_files
 from cluster.output.manifest import FOLDER, newest, read_newest, slot_folder, slots_in
@@ -47,7 +48,7 @@ def import_output(config: Config, folder: Path | None = None) -> list[str]:
         for slot in slots:
             _check_same_log(source, disk, slot)
         check_pairing(source if any(newest(source.names(slot_folder(one))) for one in slots) else disk, source)
-        for path, data in id_files(source).items():
+        for path, data in (id_files(source) | request_files(source) | delivery_files(source)).items():
             _copy(disk, path, data)
         files: dict[str, bytes] = {}
         rows = waiting = 0  # the rows in Parquet segments, and those that are only in write-ahead files

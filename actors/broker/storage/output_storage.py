@@ -54,6 +54,9 @@ class OutputStorage(Protocol):
     def compact(self, below_bytes: int, to_bytes: int, grace_s: float) -> dict[int, Compacted]:
         """Convert write-ahead files to Parquet and merge small segments, in every log that has no writer."""
 
+    def purge(self, slot: int) -> bool:
+        """Remove erased readings from the next segments of a log. Return False if it has a writer, who does that."""
+
     def close(self) -> None: ...
 
 
@@ -169,6 +172,9 @@ class LocalOutput:
 
     def compact(self, below_bytes: int, to_bytes: int, grace_s: float) -> dict[int, Compacted]:
         return adopting.compact(self.disk, self.write_ahead, below_bytes, to_bytes, grace_s)
+
+    def purge(self, slot: int) -> bool:
+        return adopting.purge(self.disk, self.write_ahead, slot)
 
     def close(self) -> None:
         """Do nothing, because no file stays open."""

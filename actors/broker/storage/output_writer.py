@@ -41,6 +41,7 @@ from actors.broker.process.logs import timestamp
 from actors.broker.storage.commit_records import CommitRecord, delete_records, open_record, read_record, recorded_files
 from actors.broker.storage.damage import report_damage, withdraw_reports
 from actors.broker.storage.database import Fenced, StoreError
+from actors.broker.storage.idle_slots import IdleSlots
 from actors.broker.storage.output_space import OutputSpace
 from actors.broker.storage.output_storage import open_storage
 from actors.broker.storage.owner_records import output_leases, rival_host
@@ -195,6 +196,7 @@ class OutputWriter:
         self._read_wait = StoreWait(f"the reader of matched output {slot}")
         # Warm up pyarrow, which loads more modules on first use, before anything waits for it.
         encode_segment([table_of(slot, [Row(0, 0, "", 0, 0, None, 0, 0, {"": 0}, [0], [""])])])
+        self._idle_slots = IdleSlots(self._storage, slot)
         self._wake_sync = threading.Event()
         self._wake_seal = threading.Event()
         self._pauses = Pauses(self._wake_seal)
@@ -556,6 +558,7 @@ class OutputWriter:
                 self._tidied_s = now_s
                 self._pauses.begin(0 if is_awaited else min(self._rotation_due_s - time.monotonic(), TIDY_S))
                 self._tidy()
+                self._idle_slots.step(now_s)
             self._adopt_removed_slots()
             if self._scrubber and is_scrub_due:
                 self._scrub(self._scrubber, now_s)

@@ -20,7 +20,7 @@ from actors.broker.storage.waiting import Retry, once
 from cluster.config import Config
 from cluster.exit_point.marks import WrittenMarks
 from cluster.messages import ReadOutput
-from cluster.output.adopting import STILL_WRITTEN, Adopted, Compacted, compact_slot, left_behind
+from cluster.output.adopting import STILL_WRITTEN, Adopted, Compacted, compact_slot, left_behind, purge_slot
 from cluster.output.continuity import check_manifests
 from cluster.output.disk import Disk, LocalDisk, write_whole
 from cluster.output.errors import FencedError, OutputError
@@ -225,6 +225,16 @@ class StoreOutput:
             except (OutputError, OSError) as error:
                 done[slot] = Compacted(str(error), failed=True)
         return done
+
+    def purge(self, slot: int) -> bool:
+        if (rank := self._confirm_abandoned([slot]).get(slot)) is None:
+            return False
+        try:
+            with self._adopting(slot, rank, self._retry, TidySettings()) as (writer, store):
+                purge_slot(writer, store.keep_alive)
+        except Fenced, FencedError:
+            return False  # an exit point has taken over the slot
+        return True
 
     def close(self) -> None:
         self._reading.close()

@@ -175,7 +175,7 @@ def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, fol
 
 
 def _add_erasures(archive: ArchiveWriter, config: Config, notes: list[str]) -> None:
-    """Add the requests to erase devices, without which the new tables would load the erased readings again."""
+    """Add the lake's requests to erase devices, without which the new tables would load the erased readings again."""
     try:
         from actors.services.pipeline.places import settings_of
         from cluster.output.disk import open_disk

@@ -18,6 +18,7 @@ from actors.tools.backup.archive import ArchiveWriter, BackupError, chunks_of
 from cluster.config import Config
 from cluster.output.continuity import check_manifests
 from cluster.output.disk import LocalDisk, ReadableDisk
+from cluster.output.erasures import delivery_files, request_files
 from cluster.output.identity import id_files
 from cluster.output.manifest import Segment, newest, read_manifest, read_newest, slot_folder, slots_in
 from cluster.output.pairing import check_pairing
@@ -34,6 +35,8 @@ class OutputCopy:
         self._archive, self._folder, self._notes = archive, folder, notes
         self._manifests: ReadableDisk = self._disk
         self._unlisted: set[str] = set()  # segments in the archive that no copied manifest lists
+        # Listed before the databases are copied, which must not have what a delivered erasure has deleted.
+        self._deliveries = delivery_files(self._disk)
         if config.store.url is None:  # the copy would silently lack the segments that no manifest lists
             check_manifests(self._disk, self._local)
             check_pairing(self._disk, self._local)
@@ -71,7 +74,7 @@ class OutputCopy:
                     f"the matched output of slot {slot} cannot be copied{missing}; `kittiwake output verify` checks "
                     "it, and --without-output leaves it out"
                 )
-        for path, data in id_files(self._disk).items():
+        for path, data in (id_files(self._disk) | request_files(self._disk) | self._deliveries).items():
             self._archive.add(f"{self._folder}/{path}", [data])
         for name in self._unlisted:
             del self._archive.files[name]

@@ -13,6 +13,7 @@ from actors.broker.storage.output_writer import seal_output
 from cluster.config import Config, OutputSettings, StoreSettings
 from cluster.output.adopting import seal_ended
 from cluster.output.disk import LocalDisk
+from cluster.output.erasures import undelivered
 from cluster.output.errors import OutputError
 from cluster.output.identity import log_ids
 from cluster.output.manifest import Claim
@@ -23,6 +24,7 @@ from cluster.output.verify import verify
 from cluster.output.write_ahead import read_marks
 from cluster.wire.content import Content
 from tests.support.output.commands import write
+from tests.support.output.erasing import erase
 from tests.support.output.records import Story, rows_of
 from tests.support.output.store import append, seal
 from tests.support.releases import DATA_DIRECTORIES, RELEASED
@@ -86,6 +88,7 @@ def test_write_ahead_files_must_be_imported_if_the_segments_were_already_remote(
 def test_an_interrupted_import_can_be_repeated(config, bucket):
     local = LocalDisk(config.directory / "elsewhere")
     written = killed(local, local)
+    erasure = erase(local, "anna", until_us=0)
 
     def fail_after_the_manifest():
         bucket.is_down = any("/manifest-" in path for path in bucket.files)
@@ -98,6 +101,7 @@ def test_an_interrupted_import_can_be_repeated(config, bucket):
     seal_output(config, 0)
     assert rows_of(bucket) == written
     assert log_ids(bucket) == log_ids(local) != []
+    assert list(undelivered(bucket)) == [erasure]
     with pytest.raises(OutputError, match="already written through this store"):
         import_output(config)
 

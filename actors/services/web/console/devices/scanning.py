@@ -4,11 +4,9 @@ Python sees only each device's newest rows, so the cost of a step depends little
 
 Each of ATTRIBUTE_COLUMNS holds the attributes of one type, as a flat list of entries with each row's bounds. The rows
 {a: 1, b: 2}, {} and {a: 3} have the names [a, b, a] and the bounds [0, 2, 2, 3], so `row_of_entry` is [0, 0, 2].
-
-A message that is no plain reading, such as a will, has a *mark* (`About`) with its kind and its device's names.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -23,12 +21,13 @@ from cluster.language.denormalise import tree_of_normal
 from cluster.language.mixed import matches_every_reading
 from cluster.language.normal import NormalForm, Value
 from cluster.language.text import tree_of_text
+from cluster.output.devices import RowDevices, texts_named
 from cluster.output.evaluate import true_rows
 from cluster.output.reader import Log
 from cluster.output.rows import fixed
-from cluster.payloads.device_messages import FALLBACKS, READING, SPARKPLUG_TYPE, station_name
+from cluster.payloads.device_messages import READING
 from cluster.readings.reading import ReadingColumns
-from cluster.wire.content import CONTENT, About, about_of
+from cluster.wire.content import CONTENT
 from cluster.wire.reserved import RECORD_ATTRIBUTES
 from cluster.wire.results import DERIVED_ATTRIBUTE, PUBLISHER_PREFIX
 
@@ -37,8 +36,6 @@ STEP_BYTES: Final = 32 << 20
 """The maximum rows of one step, and their approximate maximum size in memory."""
 
 type _Numbers = np.ndarray[Any, Any]
-_MARK: Final = r'^(?P<mark>..\{"about":.*\n)'
-"""The part of a content before its payload, if it has the mark that `about_of` reads."""
 _RESULTS: Final = tree_of_text(f"exists {DERIVED_ATTRIBUTE}")
 _RECORDS: Final = tree_of_text(" or ".join(f"exists {name}" for name in sorted(RECORD_ATTRIBUTES)))
 
@@ -101,7 +98,7 @@ def sightings_in(batches: list[pa.RecordBatch], readings: ReadingColumns) -> Ite
     (rows,) = pa.Table.from_batches(batches).combine_chunks().to_batches()
     # Each kind counts as a device of its own here, so that a will neither hides a reading nor shortens the interval.
     devices = _numbered(rows["device"]) * (1 + len(AVAILABILITY)) + _numbered(rows["kind"])
-    topics = _texts(rows, "topic")
+    topics = texts_named(rows, "topic")
     kept = [_last_of_each_pair(devices, _numbered(topics))]
     kept.append(np.flatnonzero(pc.match_substring(topics, "/NDEATH/").fill_null(False)))  # the last may not count
     located = np.zeros(len(rows), bool)
@@ -122,7 +119,7 @@ def sightings_in(batches: list[pa.RecordBatch], readings: ReadingColumns) -> Ite
     begins = np.maximum(np.searchsorted(owners, devices[kept_rows]), ends - BEATS)
 
     rows = rows.take(fixed(kept_rows))
-    columns = rows["device"].to_pylist(), rows["publisher"].to_pylist(), _texts(rows, CONTENT).to_pylist()
+    columns = rows["device"].to_pylist(), rows["publisher"].to_pylist(), texts_named(rows, CONTENT).to_pylist()
     for (attributes, seen_s), name, publisher, content, begin, end, row in zip(
         timed_attributes(rows), *columns, begins.tolist(), ends.tolist(), kept_rows.tolist(), strict=True
     ):
@@ -153,47 +150,10 @@ def _newest_fixes(
 
 
 def with_devices(rows: pa.RecordBatch, keys: Sequence[str]) -> pa.RecordBatch:
-    """Add the columns `device` and `kind`: the vectorised `device_name` and `message_kind` of `device_messages.py`.
-
-    A row without any name is listed under its publisher.
-    """
-    marks = pc.struct_field(pc.extract_regex(_texts(rows, CONTENT), _MARK), 0).dictionary_encode(null_encoding="encode")
-    abouts = [about_of({CONTENT: one}) or About(READING) for one in marks.dictionary.to_pylist()]
-
-    def marked(read: Callable[[About], str | None]) -> pa.Array:
-        return pa.array(map(read, abouts), pa.string()).take(marks.indices)
-
-    def part(name: str) -> pa.Array:
-        """Return each row's value of an attribute as text, or else the value in its mark, or else null."""
-        texts = _texts(rows, name)
-        texts = pc.if_else(pc.equal(texts, ""), None, texts)
-        if not texts.null_count:
-            return texts
-        integers = pc.map_lookup(rows["integers"], name, "first").cast(pa.string())
-        numbers = pc.map_lookup(rows["numbers"], name, "first").dictionary_encode()
-        numbers = pa.array(map(station_name, numbers.dictionary.to_pylist()), pa.string()).take(numbers.indices)
-        return pc.coalesce(texts, integers, numbers, marked(lambda about: about.names.get(name) or None))
-
-    *parts, names = map(part, keys)  # only the last key has fallbacks; the others are put before it, if present
-    if names.null_count:
-        device, topic = map(part, FALLBACKS)
-        path = pc.replace_substring_regex(topic, SPARKPLUG_TYPE, r"\1")  # differs only for a Sparkplug topic
-        names = pc.coalesce(names, pc.if_else(pc.equal(path, topic), None, path), device, topic)
-    for one in reversed(parts):
-        names = pc.coalesce(pc.binary_join_element_wise(one, names, ", "), one, names)
-    if names.null_count:
-        names = pc.coalesce(names, part("edge.publisher"), rows["publisher"])
-    rows = rows.append_column("device", pc.utf8_slice_codeunits(names, 0, NAME_CHARACTERS))
-    return rows.append_column("kind", marked(lambda about: about.kind))
-
-
-def _texts(rows: pa.RecordBatch, name: str) -> pa.Array:
-    """Return each row's value of a text attribute, several times as fast as `pc.map_lookup`."""
-    bounds = rows["strings"].offsets.to_numpy()  # where each row begins in the flat list of all rows' entries
-    names, values = rows["strings"].values[bounds[0] : bounds[-1]].flatten()
-    entries, indexes = np.flatnonzero(pc.equal(names, name)), np.full(len(rows), -1)  # -1: the row lacks the attribute
-    indexes[np.searchsorted(bounds, entries + bounds[0], "right") - 1] = entries
-    return values.take(pa.array(indexes, mask=indexes < 0))
+    """Add the columns `device` and `kind`. A row without any name is listed under its publisher."""
+    devices = RowDevices(rows)
+    rows = rows.append_column("device", pc.utf8_slice_codeunits(devices.names(keys), 0, NAME_CHARACTERS))
+    return rows.append_column("kind", devices.kinds())
 
 
 def _numbered(texts: pa.Array) -> _Numbers:
