@@ -145,7 +145,6 @@ class Parts:
             channel=channel,
             payloads=self.payloads,
         )
-        self.retirement = Retirement(clock, out, journal, rule_runner)
         imitations = self.imitations = Imitations(
             lambda publisher: gate.owner_permission(publisher, None), config.client_limits.string_bytes
         )
@@ -166,6 +165,7 @@ class Parts:
         retained = self.retained = RetainedService(
             slot=slot, incarnation=incarnation, config=config, send=channel.send, journal=journal
         )
+        self.retirement = Retirement(clock, out, journal, rule_runner, retained.erasure)
         retained.searches.is_congested = channel.is_congested
         rule_runner.retained_fills = retained.store.fills
         retained.searches.rename_imitations = imitations.stored

@@ -29,6 +29,7 @@ from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
 from cluster.errors import RefusedError
 from cluster.health.verdict import skipped_by_condition
+from cluster.helpers.quantities import plural
 from cluster.messages import (
     CONNECTION_POINT,
     ConditionAnswer,
@@ -49,6 +50,7 @@ from cluster.messages.conditions import (
     definition_warning,
     restart_warning,
 )
+from cluster.messages.erasures import ErasureRequest
 from cluster.rules.keys import BUCKETS
 from cluster.wire.frames import Define
 
@@ -58,7 +60,7 @@ START_AGAIN_MS = 500
 class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The arguments of the `conditions` operator request."""
 
-    action: Literal["define", "replace", "remove", "list", "retire", "retired", "zones"] = "list"
+    action: Literal["define", "replace", "remove", "list", "retire", "retired", "erase", "zones"] = "list"
     name: str = ""
     text: str = ""
     of: list[str] = []
@@ -69,7 +71,8 @@ class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     at_s: float = 0.0
     """The Unix time of a request to retire a device."""
     retirement: int = 0
-    """The id of an earlier `retire` request whose result is polled, or 0 to start a new one."""
+    """The id of an earlier `retire` or `erase` request whose result is polled, or 0 to start a new one."""
+    erasure: ErasureRequest | None = None
 
 
 class AwaitedChange(NamedTuple):
@@ -205,6 +208,16 @@ class ConditionKeeper:
             self._advance()
         return {"retirement": number, "rules": self._retirements.result(number)}
 
+    def _erase(self, command: ConditionsCommand, by: str) -> dict[str, Any]:
+        number, erasure = command.retirement, command.erasure
+        if erasure is None or not erasure.keys:
+            raise RefusedError("an erasure needs devices, and the attributes that name them", code="name")
+        if not self._retirements.knows(number):
+            number = self._retirements.start_erasure(erasure, self._shared.now_ms)
+            log_change(self._shared, by, f"asked to erase {plural(len(erasure.devices), 'device')}")
+            self._advance()
+        return {"retirement": number, "rules": self._retirements.result(number)}
+
     def _change(self, request: ConditionRequest | ConditionsCommand, definition: Definition) -> list[Definition]:
         """Apply a change to the list, and return the removed definitions. Raises RefusedError."""
         if request.action == "remove":
@@ -227,6 +240,8 @@ class ConditionKeeper:
             return {"zones": self._list.by_name.get(command.name, Definition("")).zones}
         if command.action == "retire":
             return self._retire_for_operator(command, by)
+        if command.action == "erase":
+            return self._erase(command, by)
         former = self._generation_of(command.name)
         if command.action == "remove":
             if not self._change(command, Definition(command.name)):

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from cluster.messages import Peer, Send
 from cluster.messages.conditions import Device, DeviceRetired, RetireDevice
+from cluster.messages.erasures import ErasureRequest
 
 ASK_AGAIN_MS = 500
 RETIRED_KEPT = 1000
@@ -38,10 +39,20 @@ class Retirements:
 
     def start(self, device: Device, condition: str, now_ms: int, done: Callable[[int], None] | None = None) -> int:
         """Begin to retire a device in one condition, or in all rules if `condition` is "". Return the request's id."""
-        # Ids follow the clock, so that a reply to an earlier coordinator does not match a new request.
-        number = self._last_number = max(self._last_number + 1, 1000 * now_ms)
+        number = self._new_number(now_ms)
         self._pending[number] = Retirement(RetireDevice(number, device, condition), done)
         return number
+
+    def start_erasure(self, erasure: ErasureRequest, now_ms: int) -> int:
+        """Begin to delete the rule state and the retained messages of erased devices. Return the request's id."""
+        number = self._new_number(now_ms)
+        self._pending[number] = Retirement(RetireDevice(number, {}, "", erasure), None)
+        return number
+
+    def _new_number(self, now_ms: int) -> int:
+        # Ids follow the clock, so that a reply to an earlier coordinator does not match a new request.
+        self._last_number = max(self._last_number + 1, 1000 * now_ms)
+        return self._last_number
 
     @property
     def is_busy(self) -> bool:

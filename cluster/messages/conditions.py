@@ -6,6 +6,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from cluster.messages.base import Message
+from cluster.messages.erasures import ErasureRequest
 
 ConditionKind = Literal["defined", "configured", "shared"]
 Device = dict[str, bool | int | float | str]
@@ -196,6 +197,8 @@ class RetireDevice(Message, frozen=True, array_like=True, tag=116, gc=False):
     number: int
     device: Device
     condition: str
+    erasure: ErasureRequest | None = None
+    """Replaces `device` with several devices, whose retained messages are deleted too."""
 
 
 class DeviceRetired(Message, frozen=True, array_like=True, tag=117, gc=False):

@@ -31,12 +31,14 @@ from cluster.errors import FilterError
 from cluster.language.context import NO_CONTEXT, Context
 from cluster.language.tree import Scalar
 from cluster.language.zones import Zones, zones_of
+from cluster.messages.erasures import ErasureRequest
+from cluster.payloads.erasures import listed_name
 from cluster.payloads.reading_time import EDGE_TIME, ORIGIN_TIME
 from cluster.rules.clocks import ASSUMED, KeyClock
 from cluster.rules.event_time import BUFFERED_SIZE, EventTime, timestamp_us
 from cluster.rules.forwarded import ForwardedKeys, Timeline, accepted_us, forwarded_us
 from cluster.rules.gateways import Gateways
-from cluster.rules.keys import ALL_BUCKETS, Key, bucket_bit, key_of_values
+from cluster.rules.keys import ALL_BUCKETS, Key, bucket_bit, key_of_values, key_values
 from cluster.rules.kinds import rule_of, states_of
 from cluster.rules.needs import ValueCheck, alarms_on_absence, key_needs, unfit_name
 from cluster.rules.outages import Outages
@@ -48,6 +50,7 @@ from cluster.rules.silence import WatchedRow, eviction_of
 from cluster.rules.skips import REASONS, clears_retained, value_text
 from cluster.rules.spans import Months, ReadingCount
 from cluster.rules.table import SUMMARY_FILL, RowStep, RowTable
+from cluster.rules.top import TopRow
 from cluster.rules.windows import NEVER
 from cluster.wire.content import CONTENT, PLAIN_HEADS
 
@@ -651,10 +654,28 @@ class RunningRule:
         The rule deletes each key that has all these values. In a key that combines devices, the rule removes the device
         from the ranking or from `how_many`. A later reading of the device creates new state.
         """
+        return self._retire_among(self._keys(), device, now_us)
+
+    def erase(self, request: ErasureRequest, now_us: int) -> list[RuleResult]:
+        """Retire the devices of an erasure, which knows them only by name, and return the results."""
+        names, results = set(request.devices), list[RuleResult]()
+        ranked_by = (self.parsed.distinct or self.parsed.latest) if self.parsed.top is not None else None
+        for key in self._keys():
+            key_parts = {} if self._per is None else self._per.named_values(key)
+            own = {name: key_values(value)[0] for name, value in key_parts.items()}
+            if own and listed_name(own, request.keys, str(own.get("publisher()", ""))) in names:
+                results += self._retire_among([key], own, now_us)
+            elif ranked_by is not None and isinstance(row := self.rows.get(key), TopRow):
+                for device in [own | {ranked_by: key_values(one)[0]} for one in row.names]:
+                    if listed_name(device, request.keys, "") in names:
+                        results += self._retire_among([key], device, now_us)
+        return results
+
+    def _retire_among(self, keys: Iterable[Key], device: Mapping[str, Scalar], now_us: int) -> list[RuleResult]:
         device_values = {name: key_of_values((value,)) for name, value in device.items()}
         results: list[RuleResult] = []
         deleted = set()
-        for key in self._keys():
+        for key in keys:
             key_parts = {} if self._per is None else self._per.named_values(key)
             if any(key_parts.get(name, value) != value for name, value in device_values.items()):
                 continue

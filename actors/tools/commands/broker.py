@@ -246,6 +246,7 @@ def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
 
 
 async def _up(site: LocalUplink, signals: SignalHandlers, fresh: bool, path: str | None, file: ConfigFile) -> None:
+    from actors.broker.clients.erasures import resuming_erasures
     from actors.launch import launch
     from actors.services.pipeline.supervisor import supervised_pipeline
     from actors.services.sinks.supervisor import starting_sinks
@@ -273,6 +274,7 @@ async def _up(site: LocalUplink, signals: SignalHandlers, fresh: bool, path: str
         signals.arm()
         # Publishers wait for the receivers, so these start before the web process.
         await stack.enter_async_context(site.running(report))
+        await stack.enter_async_context(resuming_erasures(config))
         wait_for_sinks = await stack.enter_async_context(starting_sinks(config, report_child))
         page = await stack.enter_async_context(web_child(config, report_child))
         await wait_for_sinks()

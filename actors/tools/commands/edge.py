@@ -139,6 +139,7 @@ def run_edge(
 
 
 async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
+    from actors.broker.clients.erasures import resuming_erasures
     from actors.broker.edge.broker import single_process_broker
     from actors.broker.edge.watchdog import watch_for_hang
     from actors.services.pipeline.supervisor import supervised_pipeline
@@ -162,6 +163,7 @@ async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
         broker = await stack.enter_async_context(started)
         broker.service_files = ServiceFiles().needed
         await stack.enter_async_context(site.running(report))
+        await stack.enter_async_context(resuming_erasures(config))
         await stack.enter_async_context(running_sinks(config, report))
         await stack.enter_async_context(supervised_pipeline(config, report))
         await stack.enter_async_context(reloading(config, file, report))

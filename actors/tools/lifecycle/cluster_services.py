@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 
 from actors.broker.clients.admin_client import admin_of
+from actors.broker.clients.erasures import resume_erasures
 from actors.broker.startup.ray_facts import RayFacts, kill_actors, kill_self
 from actors.broker.startup.run_files import RunFile, write_run_file
 from actors.broker.startup.run_record import RUN, delete_record, is_stop_requested, wait_for_successor
@@ -100,6 +101,7 @@ class ClusterServices:
             self._repeat(self._keep_record, POLL_S)
             self._repeat(self._query_ray, FACTS_S)
             self._repeat(self._run_sinks, POLL_S)
+            self._tasks.append(asyncio.get_running_loop().create_task(self._resume_erasures()))
             if config.pipeline is not None:
                 self._repeat(self._run_pipeline, POLL_S)
             if config.web.enabled:
@@ -211,6 +213,11 @@ class ClusterServices:
             await supervise_sinks(
                 self._config, self._run, lambda: self._in_thread(self._store.documents.get, RELOADED), log.warning
             )
+
+    async def _resume_erasures(self) -> None:
+        while not self._is_recorded:  # the requests find the coordinator by its record
+            await asyncio.sleep(POLL_S)
+        await resume_erasures(self._config)
 
     async def _run_pipeline(self) -> None:
         from actors.services.pipeline.supervisor import run_until_cancelled, supervised_pipeline

@@ -12,6 +12,7 @@ exclusive_keys    tracks the keys that can be replaced without asking the peers
 peers             numbers and sends the requests to other connection points
 searches          requests and produces the pages for new subscriptions
 handover          moves the publications of a departing connection point to a peer
+erasing           deletes the publications of erased devices
 uplink_marks      shows an uplink the key and the lifetime of a retained message
 service           retains and withdraws publications, and dispatches the peers' requests
 """

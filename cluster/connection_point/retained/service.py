@@ -20,6 +20,7 @@ from functools import partial
 
 from cluster.config import Config
 from cluster.connection_point.journal import Journal, OfRetained, Recovered
+from cluster.connection_point.retained.erasing import RetainedErasure
 from cluster.connection_point.retained.handover import RetainedHandover
 from cluster.connection_point.retained.in_flight import InFlight
 from cluster.connection_point.retained.peers import RetainedPeers, SendTo
@@ -98,6 +99,7 @@ class RetainedService:
         self._next_warning_ms = 0
         names = ("valid_kept", "valid_not_kept", "valid_expired", "valid_handed_over", "valid_restored")
         self.counters = dict.fromkeys(names, 0)
+        self.erasure = RetainedErasure(self.store)
         self.in_flight = InFlight()
         self.searches = Searches(self._peers, self.store, self.replacing, self.in_flight)
         self.handover = RetainedHandover(self._peers, self.store, self.replacing, self.counters, self._is_written)
@@ -406,6 +408,8 @@ class RetainedService:
         keys: dict[str, EntryId] = {}
         for one in () if leaving else request.publications:
             entry_id, entry = inward(one, self.now_ms)
+            if self.erasure.covers(entry_id, entry):
+                continue
             if not entry.key:
                 self.store.adopt(entry_id, entry)
             elif self.store.adopt_undecided(entry_id, entry):

@@ -1,7 +1,8 @@
-"""Deletes a retired device's state from rules, at the request of a client or of the coordinator."""
+"""Deletes a retired or erased device's state from rules, at the request of a client or of the coordinator."""
 
 from cluster.conditions.definition import check_device
 from cluster.connection_point.journal import Journal
+from cluster.connection_point.retained.erasing import RetainedErasure
 from cluster.connection_point.rules.runner import ROW_US, RuleRunner, is_migrating
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
@@ -10,6 +11,8 @@ from cluster.connection_point.state.rule_subscription import RuleSubscription
 from cluster.errors import RefusedError
 from cluster.messages import COORDINATOR_PEER, Send
 from cluster.messages.conditions import Device, DeviceRetired, RetireDevice
+from cluster.messages.erasures import ErasureRequest
+from cluster.rules.rows import RuleResult
 from cluster.wire.frames import Define, Defined, Refused
 from cluster.wire.results import PUBLISHER_PREFIX, publisher_of
 
@@ -17,11 +20,14 @@ from cluster.wire.results import PUBLISHER_PREFIX, publisher_of
 class Retirement:
     """Handles the requests to retire a device. Each reply waits until the change is on disk."""
 
-    def __init__(self, clock: Clock, out: Output, journal: Journal, rule_runner: RuleRunner) -> None:
+    def __init__(
+        self, clock: Clock, out: Output, journal: Journal, rule_runner: RuleRunner, retained: RetainedErasure
+    ) -> None:
         self._clock = clock
         self._out = out
         self._journal = journal
         self._rule_runner = rule_runner
+        self._retained = retained
 
     def retire_for_client(self, session: Session, frame: Define, number: int) -> int:
         """Delete a device's state from one of a client's rules. Return the estimated CPU time in microseconds."""
@@ -47,7 +53,9 @@ class Retirement:
             for one in self._rule_runner.running()
             if not request.condition or publisher_of(one.session.client_id) == client_id
         ]
-        changed = [one for one in affected if not is_migrating(one) and self._retire(one, request.device)]
+        changed = [one for one in affected if not is_migrating(one) and self._apply(one, request)]
+        if request.erasure is not None and not self._retained.step(request.erasure):
+            return  # the coordinator repeats its request, which continues the search
         # A divided condition has parts at several connection points. It is reported by name, so that it counts once.
         divided = [
             publisher_of(one.session.client_id)
@@ -59,10 +67,21 @@ class Retirement:
         self._journal.close_gate()  # holds the reply back until the current batch is on disk
         self._out.append(Send(COORDINATOR_PEER, reply))
 
+    def _apply(self, subscription: RuleSubscription[Session], request: RetireDevice) -> bool:
+        if request.erasure is None:
+            return self._retire(subscription, request.device)
+        return self._erase(subscription, request.erasure)
+
+    def _erase(self, subscription: RuleSubscription[Session], erasure: ErasureRequest) -> bool:
+        assert subscription.running_rule is not None, "the rule is running"
+        return self._queue(subscription, subscription.running_rule.erase(erasure, self._clock.time_us))
+
     def _retire(self, subscription: RuleSubscription[Session], device: Device) -> bool:
         """Delete a device's state in a running rule, queue the results, and return whether the rule had such state."""
         assert subscription.running_rule is not None, "the rule is running"
-        results = subscription.running_rule.retire(device, self._clock.time_us)
+        return self._queue(subscription, subscription.running_rule.retire(device, self._clock.time_us))
+
+    def _queue(self, subscription: RuleSubscription[Session], results: list[RuleResult]) -> bool:
         if results:
             self._rule_runner.store.changed(subscription)
             self._rule_runner.schedule(subscription)
