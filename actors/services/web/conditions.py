@@ -161,8 +161,8 @@ class ConditionAlarms:
         return msgspec.json.encode(document)
 
     async def run(self) -> None:
-        """Follow the conditions' results until cancelled. The results are discarded when the permission changes."""
-        changes = self._visitor.changes()
+        """Follow the conditions' results until cancelled. A new permission or an erasure discards them."""
+        changes = self._visitor.changes(lambda: self._whereabouts and self._whereabouts.history.erasure_steps)
         await anext(changes)
         while True:
             async with asyncio.TaskGroup() as tasks:

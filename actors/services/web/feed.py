@@ -103,12 +103,13 @@ class Feed:
     async def run(self) -> None:
         """Feed readings to the live map until cancelled.
 
-        Whenever the permissions of the visitor's user change, the map's readings are discarded and loaded again.
+        Whenever the permissions of the visitor's user change, or devices are erased, the map's readings are discarded
+        and loaded again.
         """
         async with asyncio.TaskGroup() as self._tasks:
             self._tasks.create_task(self._fill_gaps())
             self._tasks.create_task(self._fill_again())
-            changes = self._visitor.changes()
+            changes = self._visitor.changes(lambda: self._history.erasure_steps)
             await anext(changes)  # the first item only marks the start
             while True:
                 following = self._tasks.create_task(self._follow())

@@ -6,7 +6,7 @@ import logging
 import secrets
 import time
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 
 from actors.broker.clients.admin_client import open_admin
@@ -154,16 +154,19 @@ class Visitor:
         """Return the user's current permission, or None if it is missing or disabled. See `KnownUsers.gate`."""
         return (await self.users.gate(age_s)).permission(self.user, self.guest, MAP_CLIENT)
 
-    async def changes(self) -> AsyncIterator[None]:
+    async def changes(self, also: Callable[[], object] = lambda: None) -> AsyncIterator[None]:
         """Yield once at the start, and again whenever the user's permission to receive or to read the past changes.
 
         A cluster's first user is such a change too. Each change yields twice, because the cluster may apply the users
         file later than this process does.
+
+        Args:
+            also: Returns another value whose changes count.
         """
 
         async def terms() -> object:
             permission = await self.permission(POLL_S / 2)
-            return None if permission is None else (permission.user, permission.receives, permission.past)
+            return also(), None if permission is None else (permission.user, permission.receives, permission.past)
 
         known = await terms()
         yield

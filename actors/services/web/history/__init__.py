@@ -5,6 +5,7 @@
     tracks     selects the positions that a visitor sees under today's settings
     devices    tracks, changes of states, and readings that crossed a limit
     follower   fills the index with the readings that visitors may see, and queries it
+    erasing    deletes erased devices from this index and from the console's
     thinning   downsamples a time range to at most 2,000 points
     sheet      exports a chart as CSV
     routes     `GET /history`, `GET /history.csv` and `GET /track`

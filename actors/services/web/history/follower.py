@@ -7,6 +7,7 @@ has what earlier settings offered.
 """
 
 import asyncio
+import contextlib
 import hashlib
 import logging
 import sqlite3
@@ -15,6 +16,7 @@ import weakref
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from zoneinfo import ZoneInfo
@@ -30,6 +32,7 @@ from actors.services.web.history.devices import (
     past_of,
     track_of,
 )
+from actors.services.web.history.erasing import apply_erasures, delete_stations, unapplied
 from actors.services.web.history.index import (
     DAY_MS,
     HISTORY_FOLDER,
@@ -53,6 +56,7 @@ from cluster.errors import KittiwakeError
 from cluster.helpers.files import exists, stamp_of
 from cluster.helpers.log_once import warn_once
 from cluster.helpers.turns import in_turns
+from cluster.output.erasures import NO_ERASURES
 from cluster.payloads.reading_time import EDGE_TIME
 from cluster.readings.limits import Limits
 from cluster.readings.reading import ReadingColumns
@@ -114,6 +118,10 @@ class History:
         """Whether the index of past readings is still catching up with the cluster's output log."""
         self.filled: Callable[[], None] = lambda: None
         """Called when the index has caught up after it was filling, or has a new quantity."""
+        self.erasure_steps = 0
+        """Grows whenever erased devices have left the index or the cluster, so that copies must be discarded."""
+        self._erasures: object = None  # the erasures and their progress, as of the last poll
+        self._erased: tuple[Path, str] | None = None  # an index, and the digest of the erasures that it has applied
         self.config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
         self.extractor = Extractor(self._columns, self.quantities, limits)
@@ -218,9 +226,21 @@ class History:
         permission = await self.permission()
         if permission is None or not exists(path := self._path(permission)):
             return None
+        if self._erased is None or self._erased[0] != path:  # `follow` may not have got to this index yet
+            with contextlib.suppress(KittiwakeError, OSError):  # the history must outlast a failure of the output
+                await self._erase_before_first_query(path, permission)
         is_limited = self.visitor.is_logged_in and permission.past != "all"
         after_ms = round(time.time() * 1000 - permission.past_us / 1000) if is_limited else None
         return await asyncio.get_running_loop().run_in_executor(self._reader, _run, path, query, after_ms)
+
+    async def _erase_before_first_query(self, path: Path, permission: Permission) -> None:
+        output = await asyncio.to_thread(open_output, self.config, self._max_age_s)
+        if output is None or not output.erasures.requests:
+            self._erased = path, NO_ERASURES.digest
+        elif await asyncio.to_thread(_run, path, lambda index: unapplied(index.database, output)):
+            async with _writing.setdefault(path, asyncio.Lock()):
+                await self._prepare(path)
+                await self._erase(output, path, permission)
 
     async def permission(self) -> Permission | None:
         """Return the permission that determines which readings the visitor may see.
@@ -268,6 +288,8 @@ class History:
                     raise
                 self._warn(f"is damaged and is being rebuilt; its file is kept as {path.replace(f'{path}.damaged')}")
             self.filling = True
+        if permission is None and (output := await asyncio.to_thread(open_output, self.config, max_age_s)):
+            self._notice_erasures(output)  # the live map has readings without a history too
         if self.filling or len(self.quantities.seen) + self.quantities.has_positions > known:
             self.filling = False
             self.filled()
@@ -281,12 +303,34 @@ class History:
     def close(self) -> None:
         self._reader.shutdown(cancel_futures=True)
 
-    async def _index_next_rows(self, output: Log, path: Path, permission: Permission) -> bool:
-        """Index the next rows of each exit point's log, and return whether more remain."""
+    async def _erase(self, output: Log, path: Path, permission: Permission) -> None:
+        def erase() -> None:
+            with transaction(path, writes=True) as index:
+                apply_erasures(
+                    index.database, output, partial(delete_stations, index, self._columns.station, permission)
+                )
+
+        if (wanted := (path, output.erasures.digest)) != self._erased and output.erasures.requests:
+            await asyncio.to_thread(erase)
+            self._positions = None, {}
+        self._erased = wanted
+
+    def _notice_erasures(self, output: Log) -> None:
+        before, self._erasures = self._erasures, (output.erasures.digest, output.delivered_erasures)
+        self.erasure_steps += before not in (None, self._erasures)
+
+    async def _prepare(self, path: Path) -> None:
         if (wanted := (path, self._indexed_names())) != self._prepared or not exists(path):
             # Run on the query thread, so that no query sees a file without tables.
             await asyncio.get_running_loop().run_in_executor(self._reader, prepare, *wanted)
             self._prepared, self._positions = wanted, (None, {})
+            self._erased = None
+
+    async def _index_next_rows(self, output: Log, path: Path, permission: Permission) -> bool:
+        """Index the next rows of each exit point's log, and return whether more remain."""
+        await self._prepare(path)
+        await self._erase(output, path, permission)
+        self._notice_erasures(output)
         # Each opening of the index writes SQLite's shared-memory file, so a poll without news leaves it closed.
         stamp, positions = self._positions
         if stamp != (stamp := (path, stamp_of(path))) or _unread(output, positions):

@@ -6,6 +6,7 @@ loses or duplicates readings.
 """
 
 import contextlib
+import json
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -132,7 +133,7 @@ class HistoryIndex:
 
     def __init__(self, database: sqlite3.Connection, after_ms: int | None = None) -> None:
         self.timelines = timelines.Timelines(database)
-        self._database = database
+        self.database = database
         self._after_ms = after_ms
         self._execute = database.execute
         self._execute_many = database.executemany
@@ -174,6 +175,13 @@ class HistoryIndex:
             )
         return left_out
 
+    def delete(self, stations: Collection[str]) -> bool:
+        """Delete all that is stored of some stations, and return whether there was anything."""
+        chosen, names = "where station in (select value from json_each(?))", (json.dumps(list(stations)),)
+        for table, owner in (("reading", "series"), ("hour", "series"), ("report", "timeline")):
+            self._execute(f"delete from {table} where {owner} in (select id from {owner} {chosen})", names)
+        return sum(self._execute(f"delete from {one} {chosen}", names).rowcount for one in ("series", "timeline")) > 0
+
     def _new_series(self, station: str, quantity: str) -> int | None:
         if (self._integer("select max(id) from series") or 0) >= SERIES_MAX:
             return None
@@ -190,7 +198,7 @@ class HistoryIndex:
 
     @cached_property
     def _quantities(self) -> list[str]:
-        return timelines.distinct_quantities(self._database, "series where")
+        return timelines.distinct_quantities(self.database, "series where")
 
     def newest_ms(self, series: int) -> int:
         return self._integer("select max(time) from reading where series = ?", series) or 0

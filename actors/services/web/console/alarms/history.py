@@ -5,6 +5,7 @@ is stored. An alarm gets its record when it starts, because its end replaces the
 """
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections import defaultdict, deque
@@ -20,13 +21,16 @@ from actors.broker.storage.store import store_path
 from actors.services.web.conditions import result_of, results_filter
 from actors.services.web.console.alarms.records import FRESH_S, RecordStore
 from actors.services.web.console.watch import ClusterWatch
+from actors.services.web.output import open_output
 from actors.services.web.portal.alarm_log import AlarmResult
+from cluster.client import Notification, Subscription
 from cluster.conditions.alarms import KEY_CHARACTERS, AlarmId, alarm_effect
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.files import stamp_of
 from cluster.helpers.turns import in_turns
-from cluster.wire.results import NOTE_ATTRIBUTE, key_of, reserved_names
+from cluster.payloads.erasures import ErasedDevices
+from cluster.wire.results import NOTE_ATTRIBUTE, PUBLISHER_PREFIX, key_of, reserved_names
 
 WHAT: Final = "alarm-history"
 ALARMS_MAX = 10_000
@@ -41,6 +45,8 @@ PAUSE_S = 1.0
 RECHECK_S = 30.0
 """The time between those checks while the coordinator's journal in the data directory shows no change."""
 RETRY_S = 5.0
+ERASE_S = 60.0
+"""How long the records of erased devices can stay stored. They are hidden at once."""
 STANDBY_S = 60.0
 """How long a web server leaves the recording to another one that has taken it over."""
 
@@ -67,6 +73,7 @@ class AlarmLedger:
         self._active: dict[AlarmId, RecordedAlarm] = {}  # oldest first
         self._ended: defaultdict[str, deque[RecordedAlarm]] = defaultdict(deque)  # by condition, oldest first
         self._ended_count = 0
+        self._erased = ErasedDevices()  # the last argument of `erase`
         self._stored_upto: dict[AlarmId, tuple[float, int]] = {}  # each alarm's `latest` at loading
         for one in sorted(stored, key=lambda one: (one.latest, one.ended_s is None)):
             self._stored_upto[one.first.alarm] = one.latest
@@ -81,6 +88,8 @@ class AlarmLedger:
         result = result._replace(key=result.key[:KEY_CHARACTERS])
         alarm, step = result.alarm, alarm_effect(what).step
         active = self._active.get(alarm)
+        if self._erased.covers(attributes, PUBLISHER_PREFIX, round(result.accepted_s * 1e6)):
+            return  # it has waited in the session since before the erasure
         if may_repeat and latest <= self._stored_upto.get(alarm, (0, 0)):
             return  # it was stored, but not acknowledged, before this ledger was loaded
         if step == "start" and active is not None and active.first.occurrence == result.occurrence:
@@ -95,6 +104,23 @@ class AlarmLedger:
             self._record_change((active or new)._replace(latest=latest, ended_s=ended_s, note=note[:KEY_CHARACTERS]))
         if step == "start":
             self._record_change(new)
+
+    def erase(self, erased: ErasedDevices) -> None:
+        """Delete the records whose result has the reading of an erased device."""
+
+        def keeps(record: RecordedAlarm) -> bool:
+            first = record.first
+            if is_erased := erased.covers(first.attributes(), PUBLISHER_PREFIX, round(first.accepted_s * 1e6)):
+                self.changes[first.identity] = None
+            return not is_erased
+
+        if erased is self._erased or not erased:
+            return
+        self._erased = erased
+        self._active = {alarm: one for alarm, one in self._active.items() if keeps(one)}
+        kept = {condition: deque(filter(keeps, records)) for condition, records in self._ended.items()}
+        self._ended = defaultdict(deque, {condition: records for condition, records in kept.items() if records})
+        self._ended_count = sum(map(len, self._ended.values()))
 
     def _record_change(self, record: RecordedAlarm) -> None:
         self.changes[record.first.identity] = record
@@ -125,6 +151,7 @@ class AlarmHistory:
         self._watch = watch
         self._store = store
         self._ledger: AlarmLedger | None = None
+        self._erased = ErasedDevices()
         self._empty_at: object = None  # the coordinator's journal and the time, when it last had no conditions
         # The records are retained messages, and count as results of shared rules, which may use 1/4 of the limits.
         # The active and the ended alarms each get 1/4 of that. With its acknowledgement, an alarm is two messages.
@@ -135,7 +162,15 @@ class AlarmHistory:
 
     async def alarms(self) -> list[RecordedAlarm]:
         """Return the active and the ended alarms. Raises KittiwakeError."""
-        return (self._ledger or await self._watch.answers.get(WHAT, self._load, FRESH_S)).alarms()
+        ledger = self._ledger or await self._watch.answers.get(WHAT, self._load, FRESH_S)
+        ledger.erase(await self._erased_devices())
+        return ledger.alarms()
+
+    async def _erased_devices(self) -> ErasedDevices:
+        with contextlib.suppress(KittiwakeError, OSError):  # the alarms must not depend on the output
+            if output := await asyncio.to_thread(open_output, self._config, self._config.output.commit_age_s / 2):
+                self._erased = output.erasures.devices
+        return self._erased
 
     async def run(self) -> None:
         is_needed = False  # a cluster without conditions should not pay for a durable session
@@ -181,15 +216,26 @@ class AlarmHistory:
             self.failure = ""
             if not client.resumed and ledger.alarms():
                 log.warning("the history may lack alarms, because its session ended while no web server was running")
-            while notifications := await results.take(4096):
+            while (notifications := await _next_batch(results)) is not None:
+                ledger.erase(await self._erased_devices())
                 async for one in in_turns(notifications):
                     if (result := result_of(one)) is not None:
                         ledger.add(result, one.position, may_repeat=one.redelivered or one.initial)
                 # Deletions go first, because each one between two records would split their frame.
-                await self._store.write(WHAT, dict(sorted(ledger.changes.items(), key=lambda one: one[1] is not None)))
-                ledger.changes.clear()
-                await notifications[-1].ack(upto=True)
+                changes, ledger.changes = dict(sorted(ledger.changes.items(), key=lambda one: one[1] is not None)), {}
+                await self._store.write(WHAT, changes)
+                if notifications:
+                    await notifications[-1].ack(upto=True)
                 await asyncio.sleep(PAUSE_S)
+
+
+async def _next_batch(results: Subscription) -> list[Notification] | None:
+    """Return the next results, an empty list after ERASE_S without any, or None at the subscription's end."""
+    try:
+        async with asyncio.timeout(ERASE_S):
+            return await results.take(4096) or None
+    except TimeoutError:
+        return []
 
 
 def _shortened(result: AlarmResult) -> AlarmResult:

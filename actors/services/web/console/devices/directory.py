@@ -13,6 +13,7 @@ import sqlite3
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import Executor
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +22,7 @@ import msgspec
 from actors.services.web.console.devices.index import NAME_CHARACTERS, DeviceIndex, Sighting, transaction
 from actors.services.web.console.devices.lookup import Groupings
 from actors.services.web.history import follower
+from actors.services.web.history.erasing import apply_erasures
 from actors.services.web.history.index import HISTORY_FOLDER, OutputPosition
 from actors.services.web.output import open_output
 from cluster.config import Config
@@ -85,6 +87,8 @@ class Directory:
         self.failure = ""
         self.version = 0
         """Grows when rows have been added, so that a cached answer can be kept until then."""
+        self.erasures = ""
+        """Identifies the erasures that the index has applied. A chart that was begun before them is outdated."""
         self.used_s = time.monotonic()
         self.groupings: Groupings = {}
         self._config, self._writer = config, writer
@@ -149,6 +153,7 @@ class Directory:
         try:
             has_more = True
             while has_more:
+                await self._apply_erasures()
                 self.clock_s, has_added, has_more = await self.write(self._index_next_rows)
                 self.version += has_added
                 self.is_filling, self.failure = has_more, ""
@@ -158,6 +163,16 @@ class Directory:
                 log.warning("the list of devices is not up to date: %s", error)
             self.failure = str(error)
         self._updated_s = time.monotonic()
+
+    async def _apply_erasures(self) -> None:
+        output = await asyncio.to_thread(open_output, self._config, self._config.output.commit_age_s / 2)
+        if output is None or not output.erasures.requests or output.erasures.digest == self.erasures:
+            return
+        keys = self._config.device_keys
+        if await self.write(lambda index: apply_erasures(index.database, output, partial(index.erase, keys))):
+            self.groupings.clear()
+            self.version += 1
+        self.erasures = output.erasures.digest
 
     def _index_next_rows(self, index: DeviceIndex) -> tuple[float, bool, bool]:
         """Index the next rows of each exit point's log. Return the new clock, and whether any were added or remain."""

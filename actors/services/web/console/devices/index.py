@@ -24,6 +24,8 @@ from actors.services.web.portal.positions import position_in
 from actors.services.web.portal.series import HOUR_S
 from cluster.language.normal import Value
 from cluster.messages.conditions import RetiredDevice
+from cluster.messages.erasures import ErasureRequest
+from cluster.payloads.erasures import ErasedDevices
 from cluster.payloads.sparkplug import BIRTH_NUMBER, edge_node_of
 from cluster.payloads.unread import KEPT_BYTES
 from cluster.readings.reading import ReadingColumns
@@ -278,6 +280,7 @@ def transaction(path: Path, *, writes: bool = False) -> Iterator[DeviceIndex]:
 
 class DeviceIndex:
     def __init__(self, database: sqlite3.Connection) -> None:
+        self.database = database
         self._execute, self._execute_many = database.execute, database.executemany
 
     def positions(self) -> dict[int, OutputPosition]:
@@ -372,6 +375,19 @@ class DeviceIndex:
             (name, at_s) for device, at_s in retired for name in groups[tuple(device)].get(tuple(device.values()), ())
         ]
         return self._execute_many("delete from device where name = ? and seen <= ?", found).rowcount
+
+    def erase(self, keys: tuple[str, ...], request: ErasureRequest) -> int | None:
+        """Delete a request's devices from an index whose names come from `keys`; see `apply_erasures`."""
+        if request.keys == keys:
+            names = [name[:NAME_CHARACTERS] for name in request.devices]
+        else:
+            erased = ErasedDevices([request])
+            names = [one.name for one in self.devices() if erased.covers(one.known_values, one.publisher, 0)]
+        chosen = (msgspec.json.encode(names).decode(),)
+        self._execute("delete from topic where device in (select value from json_each(?))", chosen)
+        if not self._execute("delete from device where name in (select value from json_each(?))", chosen).rowcount:
+            return None
+        return request.until_us if request.keys == keys else 0  # a listed device may stand for several
 
     def gateways(self) -> dict[str, float]:
         return dict(self._execute("select name, seen from gateway"))

@@ -123,6 +123,7 @@ class _ChartKey(NamedTuple):
     past_s: float
     device: str
     period_or_hours: object
+    erasures: str
 
 
 class DevicesScreen:
@@ -434,7 +435,7 @@ class DevicesScreen:
         alarms, _ = await self._alarms_of(caller) if asked.names is None else ({}, "")
         tested = tuple(name for one in alarms.get(asked.device, ()) for name in one.tested)
         directory, past_s = await self._directory(caller), _past_s(caller)
-        key = _ChartKey(directory, past_s, asked.device, asked.period or asked.hours)
+        key = _ChartKey(directory, past_s, asked.device, asked.period or asked.hours, directory.erasures)
 
         async def ask() -> Document:
             since_s = time.time() - past_s

@@ -1,0 +1,74 @@
+"""Deletes erased devices from the SQLite indexes, which outlive the rows of the output. All calls block.
+
+An index does not know when each of its values was accepted. It therefore deletes all that it has of a device, and
+reads the output again from the time of the erasure, which brings back the device's later readings.
+"""
+
+import sqlite3
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from actors.services.web.history.index import HistoryIndex, OutputPosition
+from cluster.conditions.publication import restricted_attributes
+from cluster.messages.erasures import ErasureRequest
+from cluster.users.permission import Permission
+
+if TYPE_CHECKING:
+    from cluster.output.reader import Log
+
+
+def unapplied(database: sqlite3.Connection, output: Log) -> dict[str, ErasureRequest]:
+    """Return the requests that an index has yet to apply, by name."""
+    has_table = database.execute("pragma table_info(erasure)").fetchall()
+    applied = {name for (name,) in database.execute("select name from erasure")} if has_table else set()
+    return {name: one for name, one in output.erasures.requests.items() if name not in applied}
+
+
+def apply_erasures(database: sqlite3.Connection, output: Log, delete: Callable[[ErasureRequest], int | None]) -> bool:
+    """Apply the new requests in the current transaction, and return whether there were any.
+
+    Args:
+        delete: Deletes a request's devices. Returns the time from which to read the output again, if it is necessary.
+    """
+    if not (requests := unapplied(database, output)):
+        return False
+    database.execute("pragma secure_delete = on")
+    if times_us := [time_us for one in requests.values() if (time_us := delete(one)) is not None]:
+        positions = {slot: OutputPosition(*rest) for slot, *rest in database.execute("select * from upto")}
+        database.executemany("update upto set next = ? where slot = ?", _rewound(output, positions, min(times_us)))
+    database.execute("create table if not exists erasure (name text primary key)")
+    database.executemany("insert into erasure values (?)", zip(requests))
+    return True
+
+
+def _rewound(output: Log, positions: Mapping[int, OutputPosition], after_us: int) -> Iterator[tuple[int, int]]:
+    """Yield the offset and the slot of the first indexed segment with later rows, for each slot that has one."""
+    for slot, position in positions.items():
+        if later := [one.first for one in output.segments(slot, None, position.next) if one.time_last_us > after_us]:
+            yield min(later), slot
+
+
+def delete_stations(index: HistoryIndex, attribute: str, permission: Permission, request: ErasureRequest) -> int | None:
+    """Delete a request's devices from a history that is stored by `attribute`; see `apply_erasures`."""
+    if attribute not in request.keys:
+        return None
+    if request.keys == (attribute,):
+        return request.until_us if index.delete(request.devices) else None
+    # With several keys, devices can share a station. All that the output still has of the others is read again.
+    stations = [station for name in request.devices if (station := _station_of(name, request, attribute, permission))]
+    return 0 if index.delete(stations) else None
+
+
+def _station_of(name: str, request: ErasureRequest, attribute: str, permission: Permission) -> str | None:
+    """Return the station in a name such as "acme, m7", or None if the permission shows that it is another's."""
+    parts = name.split(", ", len(request.keys) - 1)
+    if len(parts) < len(request.keys):
+        return parts[-1] if attribute == request.keys[-1] else None
+    values = dict(zip(request.keys, parts, strict=True))
+    if not permission.unrestricted_receive and restricted_attributes(permission.receives) <= values.keys():
+        numbers = {key: int(text) if text.isdecimal() and len(text) < 19 else text for key, text in values.items()}
+        if not any(permission.admits(msgspec.msgpack.encode(one)) for one in (values, numbers)):
+            return None
+    return values[attribute]

@@ -1,0 +1,57 @@
+"""The web page's indexes, which outlive the output's rows, lose an erased device and keep its later readings."""
+
+import contextlib
+
+import msgspec
+import pytest
+
+from actors.services.web.console.alarms.history import AlarmLedger
+from actors.services.web.history.erasing import _station_of
+from actors.services.web.portal.alarm_log import AlarmResult
+from cluster.messages.erasures import ErasureRequest
+from cluster.output.disk import LocalDisk
+from cluster.payloads.erasures import ErasedDevices
+from cluster.users.document import Role
+from cluster.users.permission import Permission
+from tests.support.output.erasing import erase
+from tests.support.output.rows import expire
+from tests.support.web.history import ACCEPTED_US, config_of, public_history, reading, values, write
+
+
+@pytest.mark.parametrize(("name", "keys"), [("Retiro", ("station",)), ("acme, Retiro", ("customer", "station"))])
+async def test_the_history_loses_a_device_even_if_the_output_no_longer_has_its_rows(tmp_path, name, keys):
+    write(tmp_path, [reading(0, 1, customer="acme"), reading(0, 5, "Sol")])
+    write(tmp_path, [reading(3600, 2, customer="acme")], accepted_us=ACCEPTED_US + 1)
+    write(tmp_path, [reading(7200, 3, customer="acme")], accepted_us=ACCEPTED_US + 2)
+    with contextlib.closing(public_history(config_of(tmp_path), ["no2"])) as history:
+        assert await values(history) == [1, 2, 3]
+    expire(tmp_path / "output", 0, 2)
+    erase(LocalDisk(tmp_path / "output"), name, until_us=ACCEPTED_US + 1, keys=keys)
+    with contextlib.closing(public_history(config_of(tmp_path), ["no2"])) as history:
+        assert (list(await history.past("no2", 86_400)), await history.fixes("Retiro")) == (["Sol"], [])
+        assert await values(history) == [3]
+
+
+def test_another_customers_history_keeps_its_station_of_the_same_name():
+    request = ErasureRequest(("acme, m7",), ("customer", "station"), 0)
+    for user, station in (("acme", "m7"), ("bolt", None)):
+        permission = Permission(user, "customer", Role(receive='customer == "{user}"'))
+        assert _station_of("acme, m7", request, "station", permission) == station
+
+
+def test_the_records_of_an_erased_devices_alarms_are_deleted():
+    def result(station, what, at_s):
+        payload = msgspec.msgpack.encode({"station": station})
+        return AlarmResult("warm", station, what, at_s, at_s, at_s, at_s, payload=payload)
+
+    ledger = AlarmLedger((), 10)
+    for station in ("a", "b"):
+        for at_s, what in enumerate(("entered", "left", "entered")):
+            ledger.add(result(station, what, at_s), 0, may_repeat=False)
+    ledger.erase(ErasedDevices([ErasureRequest(("a",), ("station",), 5 * 10**6)]))
+    for at_s in (4, 6):
+        ledger.add(result("a", "entered", at_s), 0, may_repeat=False)
+    stored = sorted((one.first.key, one.first.at_s) for one in ledger.changes.values() if one)
+    assert (
+        stored == sorted((one.first.key, one.first.at_s) for one in ledger.alarms()) == [("a", 6), ("b", 0), ("b", 2)]
+    )
