@@ -9,7 +9,7 @@ from msgspec import Meta, field, structs
 from cluster.config.base import File, Settings
 
 TABLES_MAX = 100
-ERASED = "_erased"  # the lake's folder of the requests to erase a device, whose file names start with a digit
+ERASED = "_erased"  # the lake's folder in which releases up to 0.26 stored the requests to erase a device
 REJECTED_SUFFIX = "_rejected"
 RESERVED_SUFFIXES = ("_1h", "_1d", REJECTED_SUFFIX)  # of the tables that are derived from a table
 

@@ -31,6 +31,7 @@ Requires the `spark` extra.
     attributes    selects an attribute as a column, regardless of its type
     numerals      the text that counts as a number
     devices       whether a row is a reading, and the name of its device
+    erased        whether a row is erased
     jobs/         the jobs of `kittiwake analyse`
     pipeline/     loads the log into typed Delta Lake tables
 """

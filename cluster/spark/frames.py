@@ -91,7 +91,7 @@ def read(
 
 def _native_rows(storage: SparkStorage, log: Log, chosen: Options, names: Sequence[str]) -> DataFrame:
     """Return the rows and columns of an open log that the data source would return for these options."""
-    rows = read_segments(storage, [one for one in log.segments() if in_period(chosen, one)])
+    rows = read_segments(storage, log, [one for one in log.segments() if in_period(chosen, one)])
     if chosen.since_us is not None:
         rows = rows.where(F.col("time_accepted") >= F.timestamp_micros(F.lit(chosen.since_us)))
     if chosen.until_us is not None:

@@ -16,8 +16,10 @@ from cluster.output.decoding import checked_bytes
 from cluster.output.errors import OffsetsGoneError
 from cluster.output.manifest import Segment
 from cluster.output.reader import Log
+from cluster.output.schema import NO_PUBLISHER
 from cluster.spark.attributes import any_of
 from cluster.spark.columns import spark_schema
+from cluster.spark.erased import is_erased
 from cluster.spark.storage import SparkStorage
 
 ATTEMPTS = 5
@@ -25,8 +27,8 @@ ATTEMPTS = 5
 logger = logging.getLogger(source_name(__name__))
 
 
-def read_segments(storage: SparkStorage, segments: Sequence[Segment]) -> DataFrame:
-    """Return all rows of the segments as they are stored, and the column `date`.
+def read_segments(storage: SparkStorage, log: Log, segments: Sequence[Segment]) -> DataFrame:
+    """Return the rows of the segments that are not erased, with their stored columns and `date`.
 
     Raises:
         OutputError: A segment is corrupt. Files that only the cluster downloads are left to S3's own checksums.
@@ -35,6 +37,10 @@ def read_segments(storage: SparkStorage, segments: Sequence[Segment]) -> DataFra
     if (local := storage.local_disk()) is not None:
         for one in segments:  # Spark would not notice a changed bit, and this takes a fraction of its own time
             checked_bytes(local, one)
+    if any(map(log.erasures.reach, segments)):
+        rows = rows.where(F.col("publisher") != NO_PUBLISHER)
+    if any(map(log.needs_redaction, segments)):
+        rows = rows.where(~is_erased(log.erasures.devices))
     return rows
 
 
@@ -52,7 +58,7 @@ def read_ranges(storage: SparkStorage, log: Log, ranges: Mapping[int, tuple[int,
             raise OffsetsGoneError(slot, first, log.slots()[slot].first)
         segments += log.segments(slot, first, stop)
         wanted.append((F.col("slot") == slot) & F.col("offset").between(first, stop - 1))
-    return read_segments(storage, segments).where(any_of(wanted))
+    return read_segments(storage, log, segments).where(any_of(wanted))
 
 
 @contextmanager

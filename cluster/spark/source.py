@@ -5,7 +5,8 @@
 
 A DataFrame holds the rows committed at its first query, after sealing any write-ahead files of a stopped cluster. A
 micro-batch is a range of offsets per slot, whose rows compaction never changes. A restarted query therefore repeats the
-same batch, and an idempotent sink (Spark's file sink, Delta Lake) gets each row exactly once.
+same batch, and an idempotent sink (Spark's file sink, Delta Lake) gets each row exactly once. Each task leaves out the
+rows that are erased when it starts.
 
 Rows lost to retention or corruption fail the query, unless failOnDataLoss is false. See `options.py` for all options.
 Requires this package on the executors. `writer.py` is the way back to the broker.

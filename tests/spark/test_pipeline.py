@@ -71,7 +71,7 @@ def test_the_short_query_gives_the_general_result_or_marks_the_row(lake):
     lake.publish(*plain, *odd)
     log, table = open_log(lake.log), TableSettings(columns={"no2": "double", "count": "long", "door": "boolean"})
     rows, converter = (
-        read_segments(SparkStorage(lake.spark, log.disk), log.segments()),
+        read_segments(SparkStorage(lake.spark, log.disk), log, log.segments()),
         typed.Converter(lake.spark, table),
     )
     given = rows, converter.layout(FIXED, {}), typed.shape_of(rows, table), 1

@@ -24,10 +24,9 @@ from cluster.output.disk import open_disk
 from cluster.output.reader import open_log
 from cluster.spark.pipeline import files
 from cluster.spark.pipeline.delta import Table
-from cluster.spark.pipeline.erasing import request_erasure
-from cluster.spark.pipeline.state import Erasure
 from cluster.spark.pipeline.status import read_status
 from tests.spark.support import Lake, aggregates, copied
+from tests.support.output.erasing import erase
 from tests.support.output.pipeline_oracle import rows_of
 from tests.support.output.rows import NOON_US, expire
 
@@ -151,7 +150,7 @@ def test_an_erasure_and_a_rebuild_survive_a_kill_at_every_commit(lake, monkeypat
     assert "pipeline rebuild air" in lake.start(air=changed).run_round()[0].error
     lake.rebuild("air")
     assert "kittiwake reload" in lake.start(air=AIR).run_round()[0].error
-    request_erasure(open_disk(lake.to), Erasure("anna", ("station",), NOON_US + 3))
+    erase(open_disk(lake.log), "anna", until_us=NOON_US + 3)
     commit, seen = Table._commit, set()
 
     def dying(table, *given, **more):
@@ -177,12 +176,13 @@ def test_the_command_erases_a_device_everywhere_and_for_good(lake, store_url):
     lake.start(air=AIR, rooms=TableSettings(key="room", every=("1d",)))
     assert "--key" in command(lake, "erase", "7").output
     postgres = {"url": store_url}
-    assert "air: erased 0 rows" in command(lake, "erase", "typo", "--key", "station", postgres=postgres).output
+    misspelt = command(lake, "erase", "typo", "--key", "station", postgres=postgres)
+    assert "air: erased 0 rows; it had none of 'typo'" in misspelt.output
     assert len({row[0] for row in copied(store_url, "air_1d")}) == 2
     lake.publish({"station": 7, "x": 3})
     result = command(lake, "erase", "7", "--key", "station", postgres=postgres)
     assert result.exit_code == 0, result.output
-    for text in ("air: erased 2 rows", "old versions of air_rejected: 1 hour", "the matched output: up to 5"):
+    for text in ("air: erased 2 rows", "old versions of air_rejected: 1 hour", "have left the files"):
         assert text in result.output
     assert (sums(lake), sums(lake, "rooms_1d"), len(lake.rows("air_rejected"))) == ([("8", 1)], [("7", 201)], 1)
     assert copied(store_url, "air_1d") == aggregates(lake.to, "air_1d")
@@ -206,13 +206,37 @@ def test_the_command_reports_only_an_error_of_a_later_round(lake, monkeypatch):
 
 
 @pytest.mark.slow
-def test_an_erasure_spares_the_tables_of_another_cluster(lake):
+def test_a_request_that_an_earlier_release_stored_in_the_lake_keeps_its_effect(lake):
     lake.publish({"station": "anna", "x": 1})
     lake.start(air=TableSettings(), theirs=TableSettings())
     settled(lake)
-    request_erasure(open_disk(lake.to), Erasure("anna", ("station",), NOON_US + 9), spared=["theirs"])
+    (folder := Path(lake.to, "_erased")).mkdir()
+    (folder / "1-00.json").write_text(f'{{"device":"anna","keys":["station"],"until_us":{NOON_US + 1},"rows":0}}')
+    (folder / "theirs-1-00.json").touch()  # another cluster's table
+    lake.publish({"station": "anna", "x": 2}, {"station": "anna", "x": 3})
+    lake.start(air=TableSettings(), theirs=TableSettings(), new=TableSettings())
     settled(lake)
-    assert (values(lake), values(lake, "theirs")) == ([], [1])
+    assert (values(lake), values(lake, "new"), values(lake, "theirs")) == ([3], [3], [1, 2, 3])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fallback", [True, False])
+def test_all_requests_take_one_pass_which_finds_every_form_of_a_name(lake, monkeypatch, fallback):
+    named = [{"station": "it's ${a}"}, {"station": 7.0}, {"device": 8}, {"topic": "a/b"}, {}, {"station": "bo"}]
+    lake.publish({"station": "bo", "x": 1})
+    lake.start(air=TableSettings(every=("1d",), fallback=fallback))
+    for publications in (named, [{"topic": "c"}, *named], [{"station": 7, "strings": "later"}]):
+        lake.run()
+        lake.publish(*(one | {"x": 1} for one in publications))
+    lake.run()
+    before, write, writes = set(other(lake).file_uris()), Table.write, []
+    monkeypatch.setattr(Table, "write", lambda table, *given: writes.append(table.name) or write(table, *given))
+    for names in (["it's ${a}", "7"], ["8", "a/b"], ["station-5"]):  # the last is the publisher of both `{}`
+        erase(open_disk(lake.log), *names, until_us=NOON_US + 13)
+    assert (settled(lake).rows, writes.count("air")) == (5, 1)
+    assert (len(after := set(other(lake).file_uris())), len(before & after)) == (4, 2)
+    assert sums(lake) == sorted([("7", 1), ("bo", 3), ("c" if fallback else "", 1)])
+    lake.check()
 
 
 @pytest.mark.slow
@@ -227,7 +251,7 @@ def test_rows_expire_and_their_aggregates_stay_until_the_device_is_erased(lake):
     lake.publish({"station": "a", "x": 3, "time": NOON_S - 5 * 86_400})
     assert (settled(lake).rows, sums(lake)) == (1, [("a", 4), ("b", 2)])
     write_deltalake(Path(lake.to, "air_15m"), pa.table({"mine": [1]}))
-    request_erasure(open_disk(lake.to), Erasure("a", ("station",), NOON_US + 9))
+    erase(open_disk(lake.log), "a", until_us=NOON_US + 9)
     assert (lake.run().rows, sums(lake)) == (1, [("b", 2)])
 
 

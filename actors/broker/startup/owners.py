@@ -174,18 +174,11 @@ def keep_dropped_table(config: Config, lake: Disk, name: str) -> None:
     _take(lake, f"{LAKE_FOLDER}/{name}", _with_store(config, _local_owner(config, None)), config)
 
 
-def foreign_tables(config: Config, lake: Disk) -> list[str]:
-    """Return the lake's tables that belong to other clusters.
+def check_output(config: Config, disk: Disk) -> None:
+    """Raise ForeignDataError if the matched output on `disk` is another cluster's."""
+    from cluster.output.manifest import FOLDER
 
-    Raises:
-        ForeignDataError: Another cluster has recorded the whole lake, so its release may not spare single tables.
-    """
-    owner = _with_store(config, _local_owner(config, None))
-    _check(lake, LAKE_FOLDER, owner, config, str(lake), "pipeline.to")
-    records = {
-        name: read_owner(lake, f"{LAKE_FOLDER}/{name}") for name in lake.names(LAKE_FOLDER) if name.isidentifier()
-    }
-    return [name for name, found in records.items() if found and _is_foreign(lake, found, owner, config)]
+    _check(disk, FOLDER, _with_store(config, _local_owner(config, None)), config, str(disk), "output.path")
 
 
 def import_owner(_copy: Path, config: Config) -> list[str]:

@@ -3,7 +3,7 @@
     rounds      `Pipeline`, which loads, aggregates and maintains the tables
     upkeep      follows the changes of other programs, merges files, and deletes expired rows
     rebuilding  builds a table again from its own rows
-    erasing     erases a device
+    erasing     erases devices
     status      reads the status of the tables, without a Spark session
     changes     reads the aggregates that have changed, without a Spark session
     state       what each commit records, and which offsets the next batch reads

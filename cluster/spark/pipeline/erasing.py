@@ -1,53 +1,82 @@
-"""Erases a device's readings from the tables, and keeps them out of later batches.
+"""Erases devices from a table, its rejected rows and its aggregates.
 
-Each request is a file beside the tables, so that it also reaches a table that is stopped, emptied or created later.
-It covers the readings accepted up to its `until_us`. Data files with such readings are rewritten without them. All of
-the device's aggregates are deleted, and those of its later readings are then computed again.
+The requests are stored beside the log, whose readers keep the erased readings out of later batches. A table applies
+all requests that its state does not list in one pass. For each group of files, one Spark job reads the columns that
+name the devices, and another rewrites the files that have erased rows.
 
-An empty file `TABLE-REQUEST` beside the request exempts a table, which belongs to another cluster.
+If the aggregates are keyed by the device, they lose all of its windows, and only those with its later readings are
+computed again. Otherwise, all windows in the times of the rewritten files are.
+
+Releases up to 0.26 stored one request per device in the lake's folder ERASED. These apply only to the tables. An empty
+file `TABLE-REQUEST` beside such a request exempts a table, which belongs to another cluster.
 """
 
 import contextlib
-import json
-import secrets
-from collections.abc import Callable, Iterable, Iterator
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import PurePosixPath
+from typing import NamedTuple
+from urllib.parse import unquote
 
 import msgspec
 from msgspec.structs import replace
 from pyspark.sql import Column, DataFrame, SparkSession
 from pyspark.sql import functions as F
 
-from cluster.config.pipeline import ERASED, PERIODS, REJECTED_SUFFIX, aggregate_name
-from cluster.output.disk import Disk, write_whole
+from cluster.config.pipeline import ERASED, PERIODS, REJECTED_SUFFIX, TableSettings, aggregate_name
+from cluster.messages.erasures import ErasureRequest
+from cluster.output.reader import Log
+from cluster.payloads.device_messages import FALLBACKS
+from cluster.payloads.erasures import FORWARDED_PUBLISHER, ErasedDevices
 from cluster.spark.attributes import any_of
-from cluster.spark.devices import device_name
+from cluster.spark.devices import device_name, name_part
+from cluster.spark.erased import is_erased, is_named, listed_name
 from cluster.spark.pipeline import aggregates
 from cluster.spark.pipeline.delta import ForeignTableError, Table
-from cluster.spark.pipeline.restoring import KEPT, restored, restored_rejected
+from cluster.spark.pipeline.files import DataFile, chunks_of, rows_in
+from cluster.spark.pipeline.restoring import KEPT, restored_names, restored_rejected
 from cluster.spark.pipeline.state import Erasure, State, with_changes
-from cluster.spark.pipeline.tuning import tune
+from cluster.spark.pipeline.tuning import INTERPRETED_ROWS, fuse, tune
 from cluster.spark.storage import SparkStorage
 
-_STORED_ROW = f"{KEPT}row"  # a column that carries the table's row unchanged through `restored`
+STEP_ROWS = 20_000_000
+"""About how many rows one pair of Spark jobs covers. The other tables can load between two such steps."""
+ABSENT_MAX = 20  # the limit of `Erasure.absent`
+
+_STORED_ROW, _FILE = f"{KEPT}row", f"{KEPT}file"  # these columns pass unchanged through `restoring.py`
+_WHOLE_FILES = dict.fromkeys(("spark.sql.files.maxPartitionBytes", "spark.sql.files.openCostInBytes"), str(2**40))
+"""With these settings, each file is one task. Packing files together would widen their ranges of time."""
 
 
-def request_erasure(lake: Disk, erasure: Erasure, *, spared: Iterable[str] = ()) -> str:
-    """Store a request, and return the name under which each table's state lists it once it is done."""
-    name = f"{erasure.until_us}-{secrets.token_hex(4)}.json"
-    for table in spared:
-        write_whole(lake, ERASED, f"{table}-{name}", b"")
-    write_whole(lake, ERASED, name, msgspec.json.encode(erasure))
-    return name
+class _Found(NamedTuple):
+    """Some rows of one file that belong to a device of the requests."""
+
+    file: DataFile
+    names: dict[tuple[str, ...], str]  # the device's name, by the keys of the requests
+    is_erased: bool  # False for its later readings
+    has_own_windows: bool  # whether the rows are aggregated under the key that is erased
+    rows: int
 
 
-def pending_erasures(table: Table) -> list[str]:
-    names = table.lake.names(ERASED)
-    pending = [name for name in names if name[0].isdigit() and name not in table.state.erased]
-    return [name for name in pending if f"{table.name}-{name}" not in names]
+def pending_erasures(table: Table, log: Log) -> list[str]:
+    """Return the names of the requests that a table has yet to apply."""
+    in_lake = table.lake.names(ERASED)
+    of_lake = [name for name in in_lake if name[0].isdigit() and f"{table.name}-{name}" not in in_lake]
+    return [name for name in (*of_lake, *log.erasures.requests) if name not in table.state.erased]
+
+
+def has_lake_erasures(state: State) -> bool:
+    return any(one.device for one in state.erased.values())
 
 
 def without_erased(rows: DataFrame, state: State) -> DataFrame:
-    return rows.where(~_is_erased(state.erased.values())) if state.erased else rows
+    """Apply the requests from the lake to rows of the log, whose readers do not know them."""
+    erased = ErasedDevices(_request_of(one) for one in state.erased.values() if one.device)
+    return rows.where(~is_erased(erased)) if erased else rows
+
+
+def _request_of(erasure: Erasure) -> ErasureRequest:
+    return ErasureRequest((erasure.device,), erasure.keys, erasure.until_us)
 
 
 def aggregates_of(open_table: Callable[[str], Table], name: str) -> list[Table]:
@@ -60,50 +89,133 @@ def aggregates_of(open_table: Callable[[str], Table], name: str) -> list[Table]:
     return targets
 
 
-def erase(spark: SparkSession, open_table: Callable[[str], Table], table: Table, request: str) -> Iterator[int]:
-    """Apply a request one file at a time, and yield the number of rows read. After a kill, it can be repeated."""
-    erasure = msgspec.json.decode(table.lake.read(f"{ERASED}/{request}"), type=Erasure)
-    rejected = open_table(table.name + REJECTED_SUFFIX)
-    files = [(owner, file) for owner in (table, rejected) if owner.exists for file in owner.files()]
-    erased_total = 0
-    stale_ranges = []  # the time ranges of the files in which later readings of the device remain
-    for owner, file in files:
-        tune(spark, file.rows)
-        with SparkStorage(spark, table.lake) as storage:
-            stored = owner.read(storage, [file], owner.columns_in([file])).withColumn(_STORED_ROW, F.struct("*"))
-            # `device_name` needs the rows in the format of the log, from which the table was loaded.
-            is_main = owner is table
-            rows = restored(stored, owner.columns, table.state) if is_main else restored_rejected(stored, table.state)
-            device_rows = rows.where(device_name(erasure.keys) == erasure.device).coalesce(1)
-            device_count, erased_count = device_rows.agg(F.count("*"), F.count_if(_is_erased([erasure]))).collect()[0]
-            if device_count > erased_count:
-                stale_ranges.append(file.times_us)
-            if erased_count:
-                owner.check(deletes=True)
-                remaining = rows.where(~_is_erased([erasure])).select(f"`{_STORED_ROW}`.*").coalesce(1)
-                rewritten = owner.write(storage, remaining)
-                owner_state = with_changes(owner.state, [file.times_us]) if is_main else owner.state
-                owner.commit(owner_state, rewritten, [file])  # replaces `file`
-                erased_total += erased_count
-        yield file.rows
-    is_keyed_by_device = table.state.definition["key"] == ", ".join(erasure.keys)
-    if is_keyed_by_device:
+def erase(
+    spark: SparkSession,
+    open_table: Callable[[str], Table],
+    table: Table,
+    settings: TableSettings,
+    log: Log,
+    names: Sequence[str],
+) -> Iterator[int]:
+    """Apply the requests with these names in steps, and yield the rows that each has read. It can be repeated."""
+    of_log = log.erasures.requests
+    of_lake = {
+        name: msgspec.json.decode(table.lake.read(f"{ERASED}/{name}"), type=Erasure)
+        for name in names
+        if name not in of_log
+    }
+    requests = {name: _request_of(of_lake[name]) if name in of_lake else of_log[name] for name in names}
+    erasing = _Pass(spark, table, settings, list(requests.values()))
+    for owner in (table, open_table(table.name + REJECTED_SUFFIX)):
+        for files in chunks_of(owner.files(), STEP_ROWS) if owner.exists else ():
+            erasing.erase_in(owner, files)
+            yield rows_in(files)
+    if keys := erasing.own_keys:
         for target in aggregates_of(open_table, table.name):
-            aggregates.erase(target, [erasure.device])
-    # `with_changes` makes the aggregates read these ranges again. The same commit marks the request as done.
-    state = with_changes(table.state, stale_ranges) if stale_ranges else table.state
-    table.commit(replace(state, erased=state.erased | {request: replace(erasure, rows=erased_total)}), [])
+            aggregates.erase(target, keys)
+    applied = {
+        name: erasing.result(one, of_lake[name].device if name in of_lake else "") for name, one in requests.items()
+    }
+    # One commit marks the requests as applied, and makes the aggregates read the devices' later readings again.
+    state = erasing.with_later_readings(table.state)
+    table.commit(replace(state, erased=state.erased | applied), [])
 
 
-def _is_erased(erasures: Iterable[Erasure]) -> Column:
-    """Return whether a row of the log was accepted no later than the latest erasure of its device."""
-    untils_us: dict[tuple[str, ...], dict[str, int]] = {}  # such as {("station",): {"north": until_us}}
-    for erasure in sorted(erasures, key=lambda one: one.until_us):
-        untils_us.setdefault(erasure.keys, {})[erasure.device] = erasure.until_us
-    accepted_us = F.coalesce(F.unix_micros("time_accepted"), F.lit(0))
-    conditions = []
-    for keys, by_device in untils_us.items():
-        # One JSON literal holds all devices, so the number of Spark expressions does not grow with the erasures.
-        until_us = F.from_json(F.lit(json.dumps(by_device)), "map<string,long>")[device_name(keys)]
-        conditions.append((accepted_us <= until_us).eqNullSafe(True))  # false instead of null for other devices
-    return any_of(conditions)
+class _Pass:
+    """Rewrites the files of a table and of its rejected rows, and remembers what it has found."""
+
+    def __init__(
+        self, spark: SparkSession, table: Table, settings: TableSettings, requests: list[ErasureRequest]
+    ) -> None:
+        self._spark = spark
+        self._table = table
+        self._has_fallback = settings.fallback is not False
+        self._erased = ErasedDevices(requests)
+        self._own = ErasedDevices(one for one in requests if ", ".join(one.keys) == table.state.definition["key"])
+        """The requests that name their devices as the aggregates do."""
+        self._counts: defaultdict[tuple[str, ...], Counter[str]] = defaultdict(Counter)  # erased rows by keys and name
+        self._later_keys: set[str] = set()  # the erased keys that have later readings
+        self._later_times_us: set[tuple[int, int]] = set()  # the ranges of the files with those readings
+
+    @property
+    def own_keys(self) -> list[str]:
+        """The keys whose windows must be deleted."""
+        return [name for untils_us in self._own.untils_us.values() for name in untils_us]
+
+    def erase_in(self, owner: Table, files: list[DataFile]) -> None:
+        tune(self._spark, rows_in(files))
+        fuse(self._spark, owner is self._table and rows_in(files) > INTERPRETED_ROWS)
+        with SparkStorage(self._spark, owner.lake) as storage:
+            found = self._search(storage, owner, files)
+            erased = [one for one in found if one.is_erased]
+            if replaced := list(dict.fromkeys(one.file for one in erased)):
+                owner.check(deletes=True)
+                with _configured(self._spark, _WHOLE_FILES):
+                    kept = self._read(storage, owner, replaced).where(~is_erased(self._erased))
+                    rewritten = owner.write(storage, kept.select(f"`{_STORED_ROW}`.*"))
+                shared_times_us = sorted({one.file.times_us for one in erased if not one.has_own_windows})
+                state = with_changes(owner.state, shared_times_us) if owner is self._table else owner.state
+                owner.commit(state, rewritten, replaced)
+        for one in found:
+            for keys, name in one.names.items():
+                if one.is_erased:
+                    self._counts[keys][name] += one.rows
+                elif owner is self._table and name in self._own.untils_us.get(keys, ()):
+                    self._later_keys.add(name)
+                    self._later_times_us.add(one.file.times_us)
+
+    def with_later_readings(self, state: State) -> State:
+        if not self._later_keys:
+            return state
+        firsts_us, lasts_us = zip(*self._later_times_us, strict=True)
+        return with_changes(state, [(min(firsts_us), max(lasts_us))], sorted(self._later_keys))
+
+    def result(self, request: ErasureRequest, device: str) -> Erasure:
+        counts = self._counts[request.keys]
+        absent = tuple(name for name in request.devices if not counts[name])[:ABSENT_MAX]
+        return Erasure(device, request.keys, request.until_us, sum(counts[name] for name in request.devices), absent)
+
+    def _search(self, storage: SparkStorage, owner: Table, files: list[DataFile]) -> list[_Found]:
+        all_keys = list(self._erased.untils_us)
+        rows = self._read(storage, owner, files, with_file=True).where(is_named(self._erased))
+        names = F.array(*map(listed_name, all_keys))
+        groups = rows.groupBy(f"`{_FILE}`", names, is_erased(self._erased), self._has_own_windows()).count()
+        by_name: defaultdict[str, list[DataFile]] = defaultdict(list)  # other programs may reuse a name in a folder
+        for file in files:
+            by_name[PurePosixPath(file.path).name].append(file)
+        return [
+            _Found(file, dict(zip(all_keys, names, strict=True)), *rest)
+            for uri, names, *rest in groups.collect()
+            for file in by_name[unquote(uri.rpartition("/")[2])]
+        ]
+
+    def _has_own_windows(self) -> Column:
+        """A row without the attributes that name its device can be aggregated under an incomplete or empty key."""
+        has_name = (
+            device_name(keys).isNotNull() if self._has_fallback else F.coalesce(name_part(keys[-1]) != "", F.lit(False))
+            for keys in self._own.untils_us
+        )
+        return is_erased(self._own) & any_of(list(has_name))
+
+    def _read(
+        self, storage: SparkStorage, owner: Table, files: list[DataFile], *, with_file: bool = False
+    ) -> DataFrame:
+        """Return the rows with what `listed_name` needs of the log's columns, and the stored row or the file's URI."""
+        stored = owner.read(storage, files, owner.columns_in(files))
+        kept = F.input_file_name().alias(_FILE) if with_file else F.struct("*").alias(_STORED_ROW)
+        if owner is not self._table:
+            return restored_rejected(stored.select("*", kept), self._table.state)
+        attributes = {*FALLBACKS, FORWARDED_PUBLISHER}.union(*self._erased.untils_us)
+        return stored.select(kept, *restored_names(stored, owner.columns, owner.state, attributes))
+
+
+@contextlib.contextmanager
+def _configured(spark: SparkSession, settings: Mapping[str, str]) -> Iterator[None]:
+    before = {name: spark.conf.get(name) for name in settings}
+    try:
+        for name, value in settings.items():
+            spark.conf.set(name, value)
+        yield
+    finally:
+        for name, former in before.items():
+            spark.conf.set(name, str(former))

@@ -44,6 +44,16 @@ def rows_in(files: Sequence[DataFile]) -> int:
     return sum(one.rows for one in files)
 
 
+def chunks_of(files: list[DataFile], size: int) -> list[list[DataFile]]:
+    """Divide files into groups of about `size` rows at most, oldest first."""
+    parts: list[list[DataFile]] = []
+    for file in sorted(files, key=lambda one: one.serials):
+        if not parts or rows_in(parts[-1]) + file.rows > size:
+            parts.append([])
+        parts[-1].append(file)
+    return parts
+
+
 def to_merge(files: Sequence[DataFile]) -> list[DataFile]:
     """Return the oldest files of the first size class that is full, or nothing.
 

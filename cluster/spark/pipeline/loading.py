@@ -33,7 +33,7 @@ from cluster.spark.pipeline import tuning
 from cluster.spark.pipeline.columns import MAPS, NAME_MAX, NUMERALS, RESCUED, Columns, Layout, Shape, with_declared
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.derived import corrected, strictly, unfed
-from cluster.spark.pipeline.erasing import without_erased
+from cluster.spark.pipeline.erasing import has_lake_erasures, without_erased
 from cluster.spark.pipeline.files import DataFile, rows_in
 from cluster.spark.pipeline.quantities import is_numeral
 from cluster.spark.pipeline.state import Batch, State, next_batch, position
@@ -183,7 +183,7 @@ class BatchLoader:
             return layout
 
         # A survey also covers rows that are then left out, and those must not add columns.
-        is_exact = survey is not None and not (CONTENT in survey.shape or settings.expect or state.erased)
+        is_exact = survey is not None and not (CONTENT in survey.shape or settings.expect or has_lake_erasures(state))
         if survey and is_exact:
             tried = learn(survey.shape)
         elif state.rows and (survey or len(learnt) > 1):  # `learnt` always has CONTENT, so more means a known shape

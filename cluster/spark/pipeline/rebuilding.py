@@ -23,7 +23,7 @@ from cluster.spark.filters import filter_column
 from cluster.spark.pipeline.columns import FIXED, attributes_of, rebuilt, with_declared
 from cluster.spark.pipeline.delta import ConflictError, Table
 from cluster.spark.pipeline.erasing import without_erased
-from cluster.spark.pipeline.files import DataFile, rows_in
+from cluster.spark.pipeline.files import DataFile, chunks_of, rows_in
 from cluster.spark.pipeline.loading import BatchLoader
 from cluster.spark.pipeline.restoring import restored, restored_rejected
 from cluster.spark.pipeline.state import Selection, definition_of, first_state, position, row_settings, selection_of
@@ -127,7 +127,9 @@ def rebuild(
         files.extend(written)
         rejected_files.extend(state.rejected_files)
 
-    steps = [(partial(read_stored, one, part), rows_in(part)) for one in tables for part in _chunks(one.files(), size)]
+    steps = [
+        (partial(read_stored, one, part), rows_in(part)) for one in tables for part in chunks_of(one.files(), size)
+    ]
     for slot, end in ends.items() if is_reselected else ():
         firsts = range(log.slots()[slot].first, end, size)
         steps += [(partial(read_newly_selected, slot, first), min(size, end - first)) for first in firsts]
@@ -161,12 +163,3 @@ def _check_rebuildable(table: Table, rejected: Table) -> None:
 def _selects(selection: Selection, rows: DataFrame) -> Column:
     filter, takes_non_readings = selection
     return filter_column(filter, rows) & (is_reading() | takes_non_readings)
-
-
-def _chunks(files: list[DataFile], size: int) -> list[list[DataFile]]:
-    parts: list[list[DataFile]] = []
-    for file in sorted(files, key=lambda one: one.serials):
-        if not parts or rows_in(parts[-1]) + file.rows > size:
-            parts.append([])
-        parts[-1].append(file)
-    return parts

@@ -10,7 +10,9 @@ output) has a map per type instead. The conversion first *tags* each value, as t
 Values that the `derive` setting has computed are left out. Columns whose names start with KEPT are passed through.
 """
 
-from pyspark.sql import DataFrame
+from collections.abc import Collection
+
+from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from cluster.readings.reading import ReadingColumns
@@ -29,9 +31,15 @@ _SPELLINGS = {
     "integers": r"\A(0|-?[1-9]\d{0,19})\z",
     "flags": r"\A(true|false)\z",
 }
-_CASES = " ".join(f"WHEN text RLIKE {literal(pattern)} THEN '{log_map}'" for log_map, pattern in _SPELLINGS.items())
-_GUESSED_MAP = f"CASE {_CASES} ELSE 'strings' END"
-"""SQL that guesses the log's map for the SQL variable `text`, by how Spark prints numbers and booleans."""
+
+
+def _guessed_map(text_sql: str) -> str:
+    """Return SQL that guesses the log's map for a text, by how Spark prints numbers and booleans."""
+    cases = (f"WHEN {text_sql} RLIKE {literal(pattern)} THEN '{log_map}'" for log_map, pattern in _SPELLINGS.items())
+    return f"CASE {' '.join(cases)} ELSE 'strings' END"
+
+
+_GUESSED_MAP = _guessed_map("text")  # for the SQL variable `text`
 
 
 def restored(rows: DataFrame, columns: Columns, state: State) -> DataFrame:
@@ -44,6 +52,24 @@ def restored(rows: DataFrame, columns: Columns, state: State) -> DataFrame:
     from_rescued = f"IF(isnull(text) OR {is_failed_derivation}, NULL, {_tag(_GUESSED_MAP, 'text')})"
     prefer_column = f"(name, from_column, text) -> coalesce(from_column, {from_rescued})"
     return _log_rows(rows, f"map_zip_with({from_columns}, coalesce({RESCUED}, map()), {prefer_column})", state)
+
+
+def restored_names(rows: DataFrame, columns: Columns, state: State, attributes: Collection[str]) -> list[Column]:
+    """Restore just enough of a table's rows to name their devices by these attributes, in a fraction of the time."""
+    present = set(rows.columns)
+    by_attribute = Layout({name: columns[name] for name in columns if name in present}, state.sources).by_attribute
+    maps = []
+    for kind, log_map in _MAP_OF_COLUMN_TYPE.items():
+        entries = []
+        for name in sorted(attributes):
+            stored = (by_attribute.get(name) or by_attribute.get(DERIVED + name, {})).get(kind)
+            text = f"{RESCUED}[{literal(name)}]"
+            rescued = f"IF(isnotnull({text}) AND {_guessed_map(text)} = '{log_map}', {text}, NULL)"
+            sources = [identifier(stored), rescued] if stored else [rescued]
+            values = (f"try_cast({one} AS {_SQL_TYPE_OF_MAP[log_map]})" for one in sources)
+            entries.append(f"{literal(name)}, coalesce({', '.join(values)})")
+        maps.append(f"map({', '.join(entries)}) AS {log_map}")
+    return [F.expr(one) for one in (*maps, *_origin_sql())]
 
 
 def restored_rejected(rows: DataFrame, state: State) -> DataFrame:
@@ -70,13 +96,16 @@ def _tag_columns(names_by_type: dict[str, str]) -> str:
     return f"CASE {' '.join(cases)} END"
 
 
-def _log_rows(rows: DataFrame, tagged_sql: str, state: State) -> DataFrame:
-    """Build the log's columns from `tagged_sql`, a map from each attribute to its tagged value."""
+def _origin_sql() -> list[str]:
     # The rows of other programs may have no origin, and no filter selects a row without a publisher.
     filled = {"_publisher": "coalesce(_publisher, '')", "_accepted": f"coalesce(_accepted, {TIME})"}
-    origin = (f"{filled.get(in_table, in_table)} AS {in_log}" for in_table, in_log in ORIGIN.items())
+    return [f"{filled.get(in_table, in_table)} AS {in_log}" for in_table, in_log in ORIGIN.items()]
+
+
+def _log_rows(rows: DataFrame, tagged_sql: str, state: State) -> DataFrame:
+    """Build the log's columns from `tagged_sql`, a map from each attribute to its tagged value."""
     kept = [identifier(one) for one in rows.columns if one.startswith(KEPT)]
-    rows = rows.selectExpr(TIME, *origin, *kept, f"{tagged_sql} AS tagged")
+    rows = rows.selectExpr(TIME, *_origin_sql(), *kept, f"{tagged_sql} AS tagged")
     maps = []
     for log_map, sql_type in _SQL_TYPE_OF_MAP.items():
         entries = f"map_filter(tagged, (name, value) -> value.log_map = '{log_map}')"

@@ -120,9 +120,12 @@ class Pipeline:
         """Erase and rebuild as requested, then load a batch. Return early if a task stays in `_unfinished`."""
         upkeep.adopt(self.log, table, rejected, configured)
         settings = settings_for(self._table, table, configured)
-        for request in pending_erasures(table):
-            steps = erase(self._spark, self._table, table, request)
-            if not self._advance(table, rejected, f"erasing {request}", steps):
+        if any(not one.device and name not in self.log.erasures.requests for name, one in table.state.erased.items()):
+            self.log.refresh()  # another process has applied an erasure that was requested during this round
+        if requests := pending_erasures(table, self.log):
+            # A pass is resumed even if further requests have arrived, which then get the next one.
+            steps = erase(self._spark, self._table, table, settings, self.log, requests)
+            if not self._advance(table, rejected, "erasing", steps):
                 return
         check_definition(table, configured)
         if table.state.rebuild:

@@ -33,14 +33,17 @@ class Gap(msgspec.Struct, frozen=True):
 
 
 class Erasure(msgspec.Struct, frozen=True):
-    """A request to delete from all tables the readings of a device that the broker accepted up to `until_us`."""
+    """A request to erase devices that a table has applied. It is also the form of the requests in the lake."""
 
     device: str
+    """The device of a request in the lake, or "" for a request beside the log, which lists its devices itself."""
     keys: tuple[str, ...]
-    """The attributes that name the device."""
+    """The attributes that name a device."""
     until_us: int
     rows: int = 0
-    """In a table's state, how many of its rows and rejected rows were deleted."""
+    """How many of the table's rows and rejected rows were deleted."""
+    absent: tuple[str, ...] = ()
+    """The first few devices of which the table had no row, which may be misspelt."""
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):

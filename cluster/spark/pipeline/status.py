@@ -65,7 +65,7 @@ def _fill(
             status.overtaken_in_s = min(one.time_last_us for one, _ in segments) / 1e6 + retention_age_s - now_s
     if not table.exists:
         return
-    status.task = "erasing" if pending_erasures(table) else "rebuilding" if state.rebuild else ""
+    status.task = "erasing" if pending_erasures(table, log) else "rebuilding" if state.rebuild else ""
     table.check()
     effective = settings_for(tables, table, settings)
     for period in settings.every:

@@ -20,8 +20,8 @@ from cluster.output.rows import Row, table_of
 from cluster.output.schema import DAY_US, date_of
 from cluster.output.slot_log import SlotLog
 from cluster.output.tidying import Tidying, TidySettings
-from cluster.wire import columns
 from tests.support.output.written_rows import write_rows
+from tests.unit.output.past_support import reads
 
 MIDNIGHT_US = 20_000 * DAY_US
 VALUES = [1.5, -0.0, 7, -(2**63), 2**64 - 1, "", "é" * 40, True, False, None]
@@ -67,22 +67,6 @@ class Output:
         end = {slot: log.manifest.next for slot, log in enumerate(self.logs)}
         request = ReadPast(1, encode_normal(as_filter(text).normal_form), 0, 1 << 56, {}, end, 0, 200)
         return request._replace(**fields)
-
-
-def reads(reader_of, request):
-    """Yield each read's result, and its rows in the form of `Output.written`."""
-    while request.offsets != request.end:
-        read, rows = reader_of().read(request), []
-        assert not read.error
-        for runs, run, sequence, lengths, payload in read.batches:
-            payloads = columns.cut(payload, columns.unpack(columns.UINT32, lengths))
-            assert len(payload) <= request.size or len(payloads) == 1
-            numbers = zip(columns.unpack(columns.UINT32, run), columns.unpack(columns.UINT64, sequence), strict=True)
-            rows += [
-                (*runs[at], n, msgspec.msgpack.decode(one)) for (at, n), one in zip(numbers, payloads, strict=True)
-            ]
-        yield read, rows
-        request = request._replace(offsets=read.offsets)
 
 
 def by_publisher(rows):

@@ -98,7 +98,7 @@ def test_old_days_are_swept_once_a_day(bucket, requests):
         bucket.upload(f"date=2017-06-{day}/00000-0000000000000000-1.1.parquet", b"")
     requests.clear()
     tidying.step(SWEEP_S)
-    assert (requests, tidying.pending_deletions) == ({"LIST": 3}, 2)
+    assert (requests, tidying.pending_deletions) == ({"LIST": 4}, 2)  # one of them looks for erasures
     tidying.step(FULL_SWEEP_S)
     assert tidying.pending_deletions == 18
 

@@ -18,8 +18,12 @@ from cluster.errors import ConfigError
 from cluster.output import s3 as s3_module
 from cluster.output.disk import open_disk
 from cluster.output.errors import ObjectStorageError
-from cluster.output.rows import Row
-from tests.support.output.records import Story
+from cluster.output.purging import REMOTE_POLL_S
+from cluster.output.reader import log_on
+from cluster.output.rows import Row, table_of
+from cluster.output.verify import verify
+from tests.support.output.erasing import erase, stored_text
+from tests.support.output.records import SETTINGS, Story
 from tests.support.output.s3 import config_file, no_ambient_credentials
 from tests.support.output.store import append, seal, take_over
 from tests.support.output.written_rows import write_rows
@@ -126,3 +130,28 @@ def test_a_wrong_key_is_reported(s3, tmp_path):
     config = load_config(config_file(tmp_path, s3.endpoint, s3.access_key, "wrong"))
     with pytest.raises(ObjectStorageError, match=r"SIGNATURE|ACCESS_DENIED"):
         open_disk(output_location(config)).names("")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_store", [False, True])
+def test_erased_readings_leave_the_bucket(s3, store_url, tmp_path, has_store):
+    more = {"store": {"url": store_url}} if has_store else {}
+    path = config_file(tmp_path, s3.endpoint, s3.access_key, s3.secret_key, **more)
+    with contextlib.closing(open_storage(load_config(path))) as storage:
+        with contextlib.closing(take_over(storage, 1)) as log:
+            disk, tidying, now_s = storage.disk, log.writer.tidying, ACCEPTED_US / 1e6
+            rows = [
+                Row(n, 1, "city", 1, n, None, ACCEPTED_US, ACCEPTED_US, reading(n, n, name), [], [])
+                for n, name in enumerate(("anna", "bo", "carl"))
+            ]
+            log.writer.log.seal(table_of(1, rows), 3)
+            tidying.step(now_s)
+            erase(disk, "anna", until_us=ACCEPTED_US)
+            assert [table["offset"].to_pylist() for table in log_on(disk).rows(1, 0, 3)] == [[1, 2]]
+            for waited_s in (REMOTE_POLL_S, REMOTE_POLL_S + SETTINGS.grace_s):
+                tidying.step(now_s + waited_s)
+            assert ("anna" in stored_text(disk), "'bo'" in stored_text(disk)) == (False, True)
+        done = CliRunner().invoke(main, ["pipeline", "erase", "bo", "--config", path], catch_exceptions=False)
+        assert "have left the files" in done.stdout
+        assert ("'bo'" in stored_text(disk), "carl" in stored_text(disk)) == (False, True)
+        assert verify(disk, storage.write_ahead) == (3, 1, [])

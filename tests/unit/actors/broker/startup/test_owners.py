@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from actors.broker.startup.owners import ForeignDataError, foreign_tables, take_data, take_output
+from actors.broker.startup.owners import ForeignDataError, take_data, take_output
 from actors.broker.storage.owner_records import recorded_owner
 from actors.broker.storage.store import CoordinatorStore
 from actors.services.pipeline.loader import Loader
@@ -187,12 +187,11 @@ def lake_user(tmp_path, name, **tables):
 
 
 def test_clusters_share_a_lake_but_no_table(tmp_path):
-    OwnTables(north := lake_user(tmp_path, "north", air={"every": ["15m"]}))
+    OwnTables(lake_user(tmp_path, "north", air={"every": ["15m"]}))
     south = OwnTables(lake_user(tmp_path, "south", air={}, air_15m={}, water={}))
     assert list(south.permitted().settings.tables) == ["water"]
     with pytest.raises(ForeignDataError, match=r"table air in .* belongs to cluster 'north'.*_owner/air/owner.json"):
         south.check("air")
-    assert foreign_tables(north, south.lake) == ["water"]
 
 
 def test_the_record_of_a_whole_lake_covers_only_its_tables_until_its_owner_replaces_it(tmp_path):
@@ -205,10 +204,8 @@ def test_the_record_of_a_whole_lake_covers_only_its_tables_until_its_owner_repla
     south = lake_user(tmp_path, "south", air={}, soil={}, water={})
     own = OwnTables(south)
     assert list(own.refused) == ["air", "soil"]
-    with pytest.raises(ForeignDataError):
-        foreign_tables(south, own.lake)
     OwnTables(north)
-    assert (list(OwnTables(south).refused), foreign_tables(south, own.lake)) == (["air", "soil"], ["air", "soil"])
+    assert list(OwnTables(south).refused) == ["air", "soil"]
 
 
 def test_a_dropped_table_without_a_record_stays_with_the_cluster_whose_output_it_has_read(tmp_path):
@@ -220,7 +217,7 @@ def test_a_dropped_table_without_a_record_stays_with_the_cluster_whose_output_it
     (tmp_path / "lake/notes").mkdir()
     OwnTables(north)
     own = OwnTables(south)
-    assert (list(own.refused), foreign_tables(south, own.lake)) == (["soil"], ["air", "soil"])
+    assert list(own.refused) == ["soil"]
 
 
 def test_a_new_lake_and_a_new_output_are_private(tmp_path, start):

@@ -1,0 +1,36 @@
+"""Finds the erased rows of the log, like `cluster/payloads/erasures.py`, for Spark's own Parquet reader."""
+
+import json
+from collections.abc import Iterable, Sequence
+
+from pyspark.sql import Column
+from pyspark.sql import functions as F
+
+from cluster.payloads.erasures import FORWARDED_PUBLISHER, ErasedDevices
+from cluster.spark.attributes import any_of
+from cluster.spark.devices import device_name, name_part
+
+
+def listed_name(keys: Sequence[str]) -> Column:
+    return F.coalesce(device_name(keys), F.nullif(name_part(FORWARDED_PUBLISHER), F.lit("")), F.col("publisher"))
+
+
+def is_named(erased: ErasedDevices) -> Column:
+    """Return whether a row belongs to an erased device, however late it was accepted."""
+    return any_of([_is_among(listed_name(keys), untils_us) for keys, untils_us in erased.untils_us.items()])
+
+
+def is_erased(erased: ErasedDevices) -> Column:
+    """Return whether a row was accepted no later than the latest erasure of its device. It is never null."""
+    accepted_us = F.coalesce(F.unix_micros("time_accepted"), F.lit(0))
+    conditions = []
+    for keys, untils_us in erased.untils_us.items():
+        name = listed_name(keys)
+        # Spark searches a map entry by entry, so a hash set first rules out the other devices.
+        until_us = F.try_element_at(F.from_json(F.lit(json.dumps(untils_us)), "map<string,long>"), name)
+        conditions.append((_is_among(name, untils_us) & (accepted_us <= until_us)).eqNullSafe(True))
+    return any_of(conditions)
+
+
+def _is_among(name: Column, devices: Iterable[str]) -> Column:
+    return name.isin(list(devices))
