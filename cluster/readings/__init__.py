@@ -1,12 +1,12 @@
-"""Sources of publications: readers for CSV, JSON Lines and Madrid's air-quality files, and a data generator.
+"""Sources of publications: readers for CSV, JSON Lines, Parquet and Madrid's files, and a data generator.
 
 Iterating a source yields one flat dict of attributes per publication, ready for `client.publish`. Each iteration starts
-from the beginning with a new report, but a pipe can be read only once. The readers use only the standard library. See
-docs/reference/input-files.md.
+from the beginning with a new report, but a pipe can be read only once. Only Parquet and the batches of columns, for
+imports, need pyarrow. See docs/reference/input-files.md.
 
     source        the source interface and its report
     values        validates and flattens attribute values
-    formats       opens a path with the right reader
+    formats       lists the files in paths, and opens each with the right reader
     contents      decompresses and decodes a file or pipe
     json_lines    reads JSON Lines
     tabular       reads CSV
@@ -14,6 +14,9 @@ docs/reference/input-files.md.
     cells         infers column types and parses cells
     rows          splits CSV text into rows
     totals        finds the summary rows of a CSV file
+    batches       holds readings as Arrow columns
+    csv_batches   reads CSV as such batches
+    parquet       reads Parquet
     formulas      escapes text that is written to a CSV file
     devices       reads the table of fixed sensors
     madrid        reads Madrid's air-quality files

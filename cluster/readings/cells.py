@@ -220,11 +220,14 @@ class Column(dict[str, Value | Odd]):
 
     def trim_cache(self) -> None:
         if len(self) > self._cache_limit or self._cached_characters > self._cache_limit * CACHED_LENGTH:
-            self._cached_characters = 0
             self._has_overflowed = True
-            self.clear()
-            self.odd.clear()
-            self.empty.clear()
+            self.clear_cache()
+
+    def clear_cache(self) -> None:
+        self._cached_characters = 0
+        self.clear()
+        self.odd.clear()
+        self.empty.clear()
 
     def read(self, cells: Sequence[str]) -> list[Value | Odd]:
         """Parse a batch of cells. An empty cell gives EMPTY, and an invalid one an `Odd` with the reason."""

@@ -1,73 +1,188 @@
-"""Opens a path as a source of publications, in a given or detected format."""
+"""Finds the files of readings that paths stand for, and opens each in its given or detected format."""
 
 import io
+import itertools
+import re
 import sys
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import unquote
 
+from cluster.errors import install_hint
 from cluster.helpers.files import exists
+from cluster.language.normal import Value
+from cluster.payloads.text import number_if_obvious
 from cluster.readings.contents import STDIN
 from cluster.readings.json_lines import JsonLinesFile
-from cluster.readings.madrid import MadridYear
-from cluster.readings.source import Readings, ReadingsError, open_binary
+from cluster.readings.madrid import KEY_COLUMNS, MadridYear
+from cluster.readings.source import DAMAGED, Concatenation, Readings, ReadingsError, open_binary
 from cluster.readings.table_form import TableOptions
 from cluster.readings.tabular import CsvFile
 
-FORMATS = ("madrid", "csv", "jsonl")
+FORMATS = ("csv", "jsonl", "parquet", "madrid")
+_SUFFIXES = {
+    **dict.fromkeys((".csv", ".tsv"), "csv"),
+    **dict.fromkeys((".jsonl", ".ndjson"), "jsonl"),
+    **dict.fromkeys((".parquet", ".parq", ".pq"), "parquet"),
+}
+_TEXT_SUFFIXES = (".txt", ".dat", ".json")  # the first character decides between CSV and JSON Lines
+_NULL_PARTITION = "__HIVE_DEFAULT_PARTITION__"
+
+
+class InputFile(NamedTuple):
+    """A file of readings, or a folder of Madrid's files."""
+
+    path: Path
+    format: str
+    partition: Mapping[str, Value] = {}
+    """For Parquet, the attributes in the names of its folders, such as `meter=m7`."""
+
+    @property
+    def name(self) -> str:
+        return "stdin" if str(self.path) == STDIN else str(self.path)
+
+    def open(self, table: TableOptions | None = None) -> Readings:
+        """Raises ReadingsError if the file is not in its format or encoding."""
+        encoding = None if table is None else table.encoding
+        if self.format == "madrid":
+            return MadridYear(self.path, encoding)
+        if self.format != "parquet":
+            return CsvFile(self.path, table) if self.format == "csv" else JsonLinesFile(self.path, encoding)
+        if not self.path.is_file():
+            raise ReadingsError(f"{self.name}: Parquet cannot be read from a pipe; save it as a file")
+        try:
+            from cluster.readings.parquet import ParquetFile
+        except ModuleNotFoundError as error:
+            raise ReadingsError(f"{self.name}: Parquet needs {error.name}: {install_hint('broker')}") from error
+        return ParquetFile(self.path, self.partition)
+
+
+class Listing(NamedTuple):
+    files: list[InputFile]
+    left_out: list[Path]
+    """The files in folders whose names show no format of readings, or another format than the given one."""
+
+
+def list_inputs(paths: Sequence[str | Path], format: str | None = None) -> Listing:
+    """Return the files of readings in the order of `paths`. The path `-` is standard input.
+
+    A folder stands for the files in it and below it, by name, except those whose names begin with `.` or `_`.
+
+    Args:
+        format: One of FORMATS. By default it is detected from each file's name.
+
+    Raises:
+        ReadingsError: A path does not exist or has no readings, or a file's format cannot be detected.
+    """
+    if format is not None and format not in FORMATS:
+        raise ReadingsError(f"format {format!r} is not known; known are {', '.join(FORMATS)}")
+    listing = Listing([], [])
+    for path in map(Path, paths):
+        if str(path) != STDIN and not exists(path):
+            raise ReadingsError(f"{path}: no such file or folder")
+        if str(path) != STDIN and path.is_dir():
+            count = len(listing.files)
+            _list_folder(path, format, listing)
+            if len(listing.files) == count:
+                raise ReadingsError(f"{path}: has no files of readings, whose names end like .csv, .jsonl or .parquet")
+        elif found := format or _format_of(path):
+            listing.files.append(_input_file(path, found))
+        else:
+            remedy = f"specify it: --format {'|'.join(FORMATS)}"
+            raise ReadingsError(f"{path}: cannot detect the format from the file name; {remedy}")
+    return listing
 
 
 def open_readings(path: str | Path, format: str | None = None, table: TableOptions | None = None) -> Readings:
-    """Open a file or folder of readings, plain or gzipped. The path `-` is standard input.
+    """Open a file or folder of readings: CSV or JSON Lines, plain or gzipped, or Parquet. `-` is standard input.
 
     Args:
-        format: One of FORMATS. By default a folder is read as Madrid's data, and a file by its extension.
+        format: One of FORMATS. By default it is detected from each file's name.
         table: Overrides for the detection of a CSV file's format, and the `encoding` of any file that is not UTF-8.
 
     Raises:
         ReadingsError: The path does not exist or is not in that format or encoding, or the format cannot be detected.
             Iteration raises it for invalid bytes after the first 8 MiB.
     """
-    path = Path(path)
-    if str(path) != STDIN and not exists(path):
-        raise ReadingsError(f"{path}: no such file or folder")
-    if format is None:
-        format = _guess(path)
-    elif format not in FORMATS:
-        raise ReadingsError(f"format {format!r} is not known; known are {', '.join(FORMATS)}")
-    encoding = None if table is None else table.encoding
-    if format == "madrid":
-        return MadridYear(path, encoding)
-    if path.is_dir():
-        raise ReadingsError(f"{path}: is a folder; {format} is read from a file")
-    return CsvFile(path, table) if format == "csv" else JsonLinesFile(path, encoding)
+    sources = [one.open(table) for one in list_inputs([path], format).files]
+    return sources[0] if len(sources) == 1 else Concatenation(sources)
 
 
-def _guess(path: Path) -> str:
-    if (path / "_kittiwake").is_dir():
-        raise ReadingsError(f"{path}: is a cluster's matched output; `kittiwake sub FILTER --since 24h` reads that")
-    if path.is_dir():
-        return "madrid"
-    name = path.name.lower().removesuffix(".gz")
-    if name.endswith((".jsonl", ".ndjson")):
-        return "jsonl"
-    if name.endswith((".csv", ".tsv")):
-        return "csv"
-    if name == STDIN or name.endswith((".txt", ".dat", ".json")):
+def _list_folder(folder: Path, format: str | None, listing: Listing) -> None:
+    if (folder / "_delta_log").is_dir():
+        raise ReadingsError(f"{folder}: is a Delta table, whose folder also has deleted rows; export it as Parquet")
+    if (folder / "_kittiwake").is_dir():
+        raise ReadingsError(f"{folder}: is a cluster's matched output; `kittiwake sub FILTER --since 24h` reads that")
+    try:
+        entries = sorted((one for one in folder.iterdir() if one.name[0] not in "._"), key=_name_order)
+    except OSError as error:
+        raise ReadingsError(f"{folder}: {error.strerror or error}") from error
+    if format == "madrid" or (format is None and any(map(_is_from_madrid, entries))):
+        listing.files.append(InputFile(folder, "madrid"))
+        return
+    for path in entries:
+        if path.is_dir():
+            if folder.resolve().is_relative_to(path.resolve()):  # a link that leads in a circle
+                listing.left_out.append(path)
+            else:
+                _list_folder(path, format, listing)
+        elif path.is_file() and (found := _format_in_folder(path, format)):
+            listing.files.append(_input_file(path, found))
+        else:
+            listing.left_out.append(path)
+
+
+def _name_order(path: Path) -> list[str]:
+    """Sort `2.csv` before `10.csv`, and `may.csv` before `may-corrected.csv`."""
+    padded = re.sub(r"\d+", lambda digits: digits[0].zfill(20), path.name.lower())
+    return [*padded.split("."), path.name]
+
+
+def _input_file(path: Path, format: str) -> InputFile:
+    folders = itertools.takewhile(lambda name: "=" in name[1:], reversed(path.absolute().parent.parts))
+    pairs = (map(unquote, name.split("=", 1)) for name in folders if format == "parquet")
+    partition = {name: number_if_obvious(text) for name, text in pairs if text != _NULL_PARTITION}
+    return InputFile(path, format, partition)
+
+
+def _suffix(path: Path) -> str:
+    return Path(path.name.lower().removesuffix(".gz")).suffix
+
+
+def _format_in_folder(path: Path, given: str | None) -> str | None:
+    if given is None:
+        return _format_of(path)
+    return given if _SUFFIXES.get(_suffix(path), given) == given else None
+
+
+def _format_of(path: Path) -> str | None:
+    if str(path) == STDIN or _suffix(path) in _TEXT_SUFFIXES:
         return "jsonl" if _begins_with(path).lstrip(b"\xef\xbb\xbf\xff\xfe\0 \t\r\n")[:1] in (b"{", b"[") else "csv"
-    raise ReadingsError(
-        f"{path}: cannot detect the format from the file name; specify it: --format {'|'.join(FORMATS)}"
-    )
+    return _SUFFIXES.get(_suffix(path))
 
 
-def _begins_with(path: Path) -> bytes:
-    """Return the first 64 bytes of a file or of standard input, without consuming them."""
+def _is_from_madrid(path: Path) -> bool:
+    """Return whether a file has the header of Madrid's hourly values, in any encoding."""
+    if _suffix(path) != ".csv" or not path.is_file():
+        return False
+    try:
+        start = _begins_with(path, 1024).replace(b"\0", b"").upper()
+    except DAMAGED:  # its reader reports that
+        return False
+    return all(name.encode() in start for name in (*KEY_COLUMNS, "H01", "V01"))
+
+
+def _begins_with(path: Path, size: int = 64) -> bytes:
+    """Return the first bytes of a file or of standard input, without consuming them."""
     if str(path) == STDIN:
         stdin = sys.stdin.buffer
         if isinstance(stdin, io.BufferedReader):
-            return stdin.peek(64)[:64]
+            return stdin.peek(size)[:size]
         place = stdin.tell()
-        found = stdin.read(64)
+        found = stdin.read(size)
         stdin.seek(place)
         return found
     contents, disk = open_binary(path)
     with disk, contents:
-        return contents.read(64)
+        return contents.read(size)

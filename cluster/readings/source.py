@@ -1,9 +1,10 @@
 """The interface of a publication source, the report of a pass over it, and helpers for gzipped files."""
 
+import contextlib
 import gzip
 import os
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Protocol, cast
@@ -32,6 +33,19 @@ class ReadingsError(KittiwakeError):
 
 class UndecodableError(ReadingsError):
     """A source of readings has bytes that are invalid in its encoding, so the rest of it cannot be read."""
+
+
+@contextlib.contextmanager
+def naming(name: str) -> Iterator[None]:
+    """Add a file's name to an error that lacks it, such as one about its times."""
+    try:
+        yield
+    except UndecodableError:  # which has the name and the line already
+        raise
+    except ReadingsError as error:
+        if str(error).startswith(f"{name}:"):
+            raise
+        raise ReadingsError(f"{name}: {error}") from error
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,13 +105,28 @@ class ReadingsReport:
         if len(self.troubles) < TROUBLES_KEPT:
             self.troubles.append(Trouble(file, line, reason))
 
-    def note(self, kind: str, file: str, line: int, text: str) -> None:
+    def note(self, kind: str, file: str, line: int, text: str, count: int = 1) -> None:
         """Record a warning. The first of each `kind` is stored with its location, and repeats are only counted."""
         found = self.notes.get(kind)
         if found is None:
-            self.notes[kind] = Note(file, line, text)
+            self.notes[kind] = Note(file, line, text, count)
         else:
-            found.count += 1
+            found.count += count
+
+    def count_taken(self, rows: int) -> None:
+        """Count rows that have each become one publication."""
+        self.rows += rows
+        self.values += rows
+        self.valid += rows
+        self.published += rows
+
+    def add(self, other: ReadingsReport) -> None:
+        """Add the report of a later source."""
+        for name in ("rows", "values", "valid", "published", "unused_rows", "trouble_count", "faults"):
+            setattr(self, name, getattr(self, name) + getattr(other, name))
+        self.troubles += other.troubles[: TROUBLES_KEPT - len(self.troubles)]
+        for kind, note in other.notes.items():
+            self.note(kind, note.file, note.line, note.text, note.count)
 
 
 class Readings(Protocol):
@@ -114,6 +143,30 @@ class Readings(Protocol):
         ...
 
     def __iter__(self) -> Iterator[Publication]: ...
+
+
+class Concatenation:
+    """A source that reads other sources one after another."""
+
+    def __init__(self, sources: Sequence[Readings]) -> None:
+        self._sources = sources
+        self._begun = 0  # the number of sources that the current pass has reached
+
+    @property
+    def report(self) -> ReadingsReport:
+        report = ReadingsReport()
+        for source in self._sources[: self._begun]:
+            report.add(source.report)
+        return report
+
+    @property
+    def fraction(self) -> float:
+        return (self._begun - 1 + self._sources[self._begun - 1].fraction) / len(self._sources) if self._begun else 0.0
+
+    def __iter__(self) -> Iterator[Publication]:
+        for number, source in enumerate(self._sources, 1):
+            self._begun = number
+            yield from source
 
 
 def open_binary(path: Path) -> tuple[IO[bytes], IO[bytes]]:

@@ -5,7 +5,8 @@ and summary rows are reported and skipped. A cell that does not match its column
 reported with its line number.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import cast
 
@@ -43,30 +44,42 @@ class CsvFile(TextSource):
         return str(self.form)
 
     def __iter__(self) -> Iterator[Publication]:
+        with self.open_pass() as reading:
+            yield from reading.publications(reading.blocks)
+
+    @contextmanager
+    def open_pass(self) -> Iterator[CsvPass]:
+        """Begin to read the file, with a new report."""
         self.report = ReadingsReport()
         self.fraction = 0.0
-        with self._contents.blocks() as blocks:
-            yield from _Pass(self._name, self.form, blocks, self.report, self).publications()
+        try:
+            with self._contents.blocks() as blocks:
+                yield CsvPass(self._name, self.form, blocks, self.report, self)
+        finally:  # a command may keep thousands of files
+            for column in self.form.columns:
+                if column is not None:
+                    column.clear_cache()
         self.fraction = 1.0
 
 
-class _Pass:
+class CsvPass:
     """Reads a CSV file once, and updates the report and `progress.fraction`."""
 
     def __init__(self, file: str, form: TableForm, blocks: Blocks, report: ReadingsReport, progress: CsvFile) -> None:
         self._file = file
-        self._form = form
-        self._blocks = blocks
+        self.form = form
+        self.blocks = blocks
         self._report = report
         self._progress = progress
         self._width = len(form.columns)
         self._columns = form.columns
         self._names = [column.name for column in form.columns if column is not None]
 
-    def publications(self) -> Iterator[Publication]:
+    def publications(self, unread: Iterable[str], lines_before: int = 0) -> Iterator[Publication]:
+        """Yield the readings in the rest of the file, which `unread` has in blocks of complete lines."""
         report = self._report
-        for rows, lines, trouble, trouble_line, damaged, is_summary in self._form.batches(self._blocks):
-            self._progress.fraction = self._blocks.fraction
+        for rows, lines, trouble, trouble_line, damaged, is_summary in self.form.batches(unread, lines_before):
+            self._progress.fraction = self.blocks.fraction
             if is_summary:
                 text = f"the row {label_of(rows[0])[:40]!r} is a summary and is left out; --keep-totals publishes it"
                 report.note("summary", self._file, lines[0], text)
@@ -92,10 +105,10 @@ class _Pass:
 
         A cell is suspect if one of its lines has as many separators as a whole row.
         """
-        separator = self._form.separator
+        separator = self.form.separator
         for line, row in zip(lines, rows, strict=True):
             text = separator.join(row)
-            if line > self._form.data_line and ("\n" in text or "\r" in text):
+            if line > self.form.data_line and ("\n" in text or "\r" in text):
                 joined = list(lines_of(text))
                 if any(one.count(separator) >= max(self._width - 1, 1) for one in joined[1:]):
                     about = f"a quote joins this line and the next {len(joined) - 1} into one row; is it a stray quote?"
@@ -108,10 +121,10 @@ class _Pass:
 
     def _convert_columns(self, rows: list[list[str]], lines: Sequence[int]) -> Iterator[Publication] | None:
         """Convert a batch on the fast path. Return None if a row has the wrong width or an invalid cell."""
-        if not rows or lines[0] <= self._form.data_line:
+        if not rows or lines[0] <= self.form.data_line:
             return None
         widths = set(map(len, rows))
-        if 0 in widths and not self._blocks.too_long:  # an overlong line looks blank, and must be reported
+        if 0 in widths and not self.blocks.too_long:  # an overlong line looks blank, and must be reported
             widths.discard(0)
             rows = list(filter(None, rows))
         if widths != {self._width}:
@@ -139,11 +152,11 @@ class _Pass:
     def _convert_rows(self, rows: list[list[str]], lines: Sequence[int]) -> Iterator[Publication]:
         """Convert a batch row by row (the slow path), and report invalid rows and cells."""
         for line, row in zip(lines, rows, strict=True):
-            if line in self._blocks.too_long:
+            if line in self.blocks.too_long:
                 self._refuse(line, f"longer than {LINE_BYTES_MAX} bytes")
-            elif line > self._form.data_line and len(row) != self._width and is_comment(row):
+            elif line > self.form.data_line and len(row) != self._width and is_comment(row):
                 self._report.note("comment", self._file, line, "a comment is left out")
-            elif line > self._form.data_line and any(map(str.strip, row)):
+            elif line > self.form.data_line and any(map(str.strip, row)):
                 try:
                     publication = self._publication(line, row)
                 except ValueRefused as error:
@@ -156,7 +169,7 @@ class _Pass:
         """Convert a row to attributes, or to {} if it repeats the header. Raises ValueRefused for an invalid row."""
         width = self._width
         if len(row) != width and (len(row) < width or any(map(str.strip, row[width:]))):
-            where = "the first row" if self._form.names_line == 1 else f"line {self._form.names_line}"
+            where = "the first row" if self.form.names_line == 1 else f"line {self.form.names_line}"
             raise ValueRefused(f"{len(row)} field{'s' * (len(row) != 1)} where {where} has {width}")
         publication: Publication = {}
         odd: list[tuple[str, Odd]] = []
@@ -175,6 +188,8 @@ class _Pass:
             return {}
         for name, value in odd:
             if value.reason != IS_NAME:
-                about = f"{name} {value.reason}: {value.text!r}"
-                self._report.note(f"{name} {value.reason}", self._file, line, about)
+                self.note_cell(name, value, line)
         return publication
+
+    def note_cell(self, name: str, cell: Odd, line: int, count: int = 1) -> None:
+        self._report.note(f"{name} {cell.reason}", self._file, line, f"{name} {cell.reason}: {cell.text!r}", count)

@@ -12,7 +12,7 @@ Candidates are therefore held back until the next reading or the end of the file
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from cluster.readings.rows import RowBatch
@@ -58,6 +58,11 @@ def without_totals(batches: Iterable[RowBatch], after_line: int) -> Iterator[Row
 def label_of(row: list[str]) -> str:
     """Return a row's first non-empty cell."""
     return next(filter(str.strip, row), "").strip()
+
+
+def may_have_labels(first_cells: Sequence[str]) -> bool:
+    """Return whether any row that begins with one of these cells could be a summary."""
+    return not all(map(str.strip, first_cells)) or _LABEL.search("\n".join(map(str.strip, first_cells))) is not None
 
 
 class _Classifier:

@@ -1,12 +1,11 @@
 """`kittiwake replay`: publishes readings from files, paced by their timestamps or at full speed."""
 
-import contextlib
 import itertools
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 
 import click
 
@@ -15,6 +14,7 @@ from actors.broker.process.streams import guard_streams
 from actors.tools.commands.connecting import connected
 from actors.tools.commands.duration import DurationType
 from actors.tools.commands.failures import Interrupted
+from actors.tools.commands.input_files import format_option, listed, paths_argument
 from actors.tools.commands.options import ClientOptions, acknowledge_option, client_options
 from actors.tools.commands.running import run
 from actors.tools.commands.table_options import show_form, table_options
@@ -23,12 +23,12 @@ from actors.tools.commands.troubles import show_troubles
 from cluster.client import Acknowledge
 from cluster.errors import RejectedError
 from cluster.helpers.quantities import duration_text, plural
-from cluster.readings import FORMATS, CityGenerator, MadridYear, Readings, ReadingsReport, TableOptions, open_readings
-from cluster.readings.contents import STDIN
+from cluster.readings import CityGenerator, MadridYear, Readings, ReadingsReport, TableOptions
 from cluster.readings.dated import DatedReadings
+from cluster.readings.formats import InputFile
 from cluster.readings.generator import last_year
 from cluster.readings.ordering import by_time
-from cluster.readings.source import TROUBLES_KEPT, Publication, ReadingsError, UndecodableError, describe_report
+from cluster.readings.source import TROUBLES_KEPT, Concatenation, Publication, ReadingsError, describe_report, naming
 from cluster.readings.times import NoDatesError, Times
 
 BAR_STEPS = 1_000
@@ -55,11 +55,11 @@ class SpeedType(click.ParamType):  # type: ignore[type-arg]
         return factor
 
 
-@click.command(short_help="Publish readings from a file or folder.")
-@click.argument("path", type=click.Path())
+@click.command(short_help="Publish readings from files or folders.")
+@paths_argument
 @client_options
 @acknowledge_option
-@click.option("--format", type=click.Choice(FORMATS), help="Default: madrid for a folder, else by file extension.")
+@format_option
 @click.option(
     "--speed",
     type=SpeedType(),
@@ -81,7 +81,7 @@ class SpeedType(click.ParamType):  # type: ignore[type-arg]
 @click.pass_context
 def replay(
     ctx: click.Context,
-    path: str,
+    paths: tuple[str, ...],
     client: ClientOptions,
     ack: Acknowledge,
     format: str | None,
@@ -91,9 +91,9 @@ def replay(
     valid_for: float,
     table: TableOptions,
 ) -> None:
-    """Publish the readings in PATH.
+    """Publish the readings in each PATH. To load old data without reaching subscribers, use `pipeline import`.
 
-    PATH is a CSV or JSON lines file, optionally gzipped, a folder of Madrid's air-quality files, or - for stdin. `demo`
+    PATH is a CSV or JSON lines file, optionally gzipped, a Parquet file, a folder of such files, or - for stdin. `demo`
     replays the last year of a fictional city at one hour per second, which takes about 2.5 hours.
 
     Each reading is published with the time that PATH gives it, as `time`, and the first and last time are printed.
@@ -105,37 +105,36 @@ def replay(
 
     \b
     kittiwake replay demo
-    kittiwake replay madrid/ --speed 3600
+    kittiwake replay 2025/ --speed 3600
     kittiwake replay readings.csv.gz --limit 10000
     """
     guard_streams()
-    if path == DEMO and not os.path.exists(path):
+    if paths == (DEMO,) and not os.path.exists(DEMO):
         given = ctx.get_parameter_source("speed") is not click.core.ParameterSource.DEFAULT
         speed = speed if given else DEMO_SPEED
-        readings: Readings = last_year(time.time())
         if speed is not None:
             click.echo(f"a made-up city, its last year in {duration_text(365 * 86_400 / speed)}", err=True)
+        city = _dated(last_year(time.time()), timing, limit, "", is_paced=speed is not None)
+        inputs = [ReplayInput(DEMO, city)]
     else:
-        readings = open_readings(path, format, table)
-        show_form(readings)
-    name, is_pipe = "stdin" if path == STDIN else path, getattr(readings, "once", False)
-    with _naming(name):
-        dated = _dated(readings, timing, limit, is_paced=speed is not None)
-    times = None if speed is None or is_pipe else dated.times
-    if speed is not None and times is not None and dated.surveyed is not None and times.count:
-        click.echo(describe_pace(dated.surveyed, speed), err=True)
+        inputs = list(_opened(listed(paths, format), table, timing, limit, is_paced=speed is not None))
+    readings, has_pipe = Concatenation(inputs), any(one.is_pipe for one in inputs)
+    times = combined([one.dated.times for one in inputs])
+    scanned = None if speed is None or has_pipe else times  # what is known of all readings, if they are paced
+    if speed is not None and scanned and (surveyed := combined([one.dated.surveyed for one in inputs])):
+        click.echo(describe_pace(surveyed, speed), err=True)
     outcome = ReplayOutcome()
 
     async def publish(_: object) -> None:
         with click.progressbar(length=BAR_STEPS, label="replay", file=sys.stderr) as bar:
-            total = 0 if times is None or not times.count else times.readings
+            total = 0 if scanned is None else scanned.readings
 
             def done() -> float:
                 return outcome.handed / total if total else readings.fraction
 
-            ordered = dated if times is None or times.ascending else by_time(dated, times.at)
-            shown = _shown(_until_unclear(dated, name) if is_pipe else ordered, outcome, done, limit, bar.update)
-            source = shown if speed is None else paced(shown, speed, (dated.times or Times(timing.attribute)).at)
+            ordered = readings if scanned is None or scanned.ascending else by_time(readings, scanned.at)
+            shown = _shown(ordered, outcome, done, limit, bar.update)
+            source = shown if speed is None else paced(shown, speed, (times or Times(timing.attribute)).at)
             async with connected(client) as connection:
                 try:
                     await publish_all(connection, source, ack, outcome.refused.append, valid_for)
@@ -148,12 +147,52 @@ def replay(
         run(publish, fast=True)
     except (Interrupted, ReadingsError) as error:  # the readings before it have been published, so count them
         early_end = error
-    for remark in dated.remarks():
-        click.echo(remark, err=True)
+    for one in inputs:
+        for remark in one.dated.remarks():
+            click.echo(f"{one.name}: " * (len(inputs) > 1) + remark, err=True)
     _report_outcome(readings.report, outcome, time.monotonic() - start)
     if early_end is not None:
         raise early_end
     ctx.exit(1 if readings.report.faults or outcome.rejected else 0)
+
+
+@dataclass(slots=True)
+class ReplayInput:
+    """One file's readings with their times. A pipe cannot be scanned first, so it ends before an unclear time."""
+
+    name: str
+    dated: DatedReadings
+    is_pipe: bool = False
+
+    @property
+    def report(self) -> ReadingsReport:
+        return self.dated.report
+
+    @property
+    def fraction(self) -> float:
+        return self.dated.fraction
+
+    def __iter__(self) -> Iterator[Publication]:
+        with naming(self.name):
+            for reading in self.dated:
+                if self.is_pipe and self.dated.seen is not None and (fault := self.dated.seen.fault()):
+                    raise ReadingsError(fault)
+                yield reading
+
+
+def _opened(
+    files: Sequence[InputFile], table: TableOptions, timing: TimeOptions, limit: int | None, *, is_paced: bool
+) -> Iterator[ReplayInput]:
+    """Open the files and scan their times, as far as the limit may reach. Raises ReadingsError."""
+    for file in files:
+        prefix = f"{file.name}: " * (len(files) > 1)
+        with naming(file.name):
+            readings = file.open(table)
+            show_form(readings, prefix)
+            dated = _dated(readings, timing, limit, prefix, is_paced=is_paced)
+        yield ReplayInput(file.name, dated, getattr(readings, "once", False))
+        if limit is not None and not is_paced and (limit := limit - readings.report.published) <= 0:
+            return
 
 
 @dataclass(slots=True)
@@ -180,7 +219,7 @@ def _report_outcome(report: ReadingsReport, outcome: ReplayOutcome, seconds: flo
     click.echo(f"{plural(published, 'reading')} published in {seconds:.1f} s, {rate:,.0f} a second", err=True)
 
 
-def _dated(readings: Readings, timing: TimeOptions, limit: int | None, *, is_paced: bool) -> DatedReadings:
+def _dated(readings: Readings, timing: TimeOptions, limit: int | None, prefix: str, *, is_paced: bool) -> DatedReadings:
     """Return the readings with their times. Raises ReadingsError if a reading would be stored under a wrong time."""
     if isinstance(readings, CityGenerator | MadridYear) and timing.attribute == "time":
         return DatedReadings(readings, Times("time"))  # known to be whole seconds in ascending order
@@ -189,31 +228,26 @@ def _dated(readings: Readings, timing: TimeOptions, limit: int | None, *, is_pac
     except NoDatesError as error:
         if is_paced and not getattr(readings, "once", False):  # a pipe's later readings may have times
             raise ReadingsError(f"--speed has no times to follow: {error}") from error
-        click.echo(f"the readings get the time of the replay: {error}", err=True)
+        click.echo(f"{prefix}the readings get the time of the replay: {error}", err=True)
         return DatedReadings(readings, None)
     if times is not None and (fault := times.fault()):
         raise ReadingsError(fault)
     return DatedReadings(readings, times)
 
 
-def _until_unclear(dated: DatedReadings, name: str) -> Iterator[Publication]:
-    """Yield a pipe's readings, which cannot be scanned first. Raises ReadingsError before one with an unclear time."""
-    with _naming(name):
-        for reading in dated:
-            if dated.seen is not None and (fault := dated.seen.fault()):
-                raise ReadingsError(fault)
-            yield reading
-
-
-@contextlib.contextmanager
-def _naming(name: str) -> Iterator[None]:
-    """Add the source's name to an error about its times."""
-    try:
-        yield
-    except UndecodableError:  # which has the name and the line already
-        raise
-    except ReadingsError as error:
-        raise ReadingsError(f"{name}: {error}") from error
+def combined(parts: Sequence[Times | None]) -> Times | None:
+    """Return the format and range of the times of consecutive files, or None if no file has a time."""
+    if not (timed := [one for one in parts if one is not None and one.count]):
+        return None
+    is_in_order = all(earlier.last <= later.first for earlier, later in itertools.pairwise(timed))
+    return replace(
+        timed[0],
+        order=timed[0].order if len({one.order for one in timed}) == 1 else None,
+        ascending=is_in_order and all(one.ascending for one in timed),
+        first=min(one.first for one in timed),
+        last=max(one.last for one in timed),
+        readings=sum(one.readings for one in timed),
+    )
 
 
 def describe_pace(times: Times, speed: float) -> str:

@@ -51,7 +51,7 @@ def table_options[Command: Callable[..., Any]](command: Command) -> Command:
     return cast("Command", add_options(with_table))
 
 
-def show_form(readings: Readings) -> None:
+def show_form(readings: Readings, prefix: str = "") -> None:
     read_as = getattr(readings, "read_as", "")
     if read_as:
-        click.echo(f"read as: {read_as}", err=True)
+        click.echo(f"{prefix}read as: {read_as}", err=True)

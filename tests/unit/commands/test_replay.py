@@ -1,7 +1,10 @@
 """`kittiwake replay`: file parsing, pacing and output."""
 
+from datetime import datetime
 from pathlib import Path
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from click.testing import CliRunner, Result
 
@@ -125,3 +128,22 @@ def test_a_later_encoding_error_comes_with_the_count(broker, damaged):
     assert broker.published
     assert f"{len(broker.published):,} readings published in " in result.stderr
     assert f"Error: {damaged}:3002: not UTF-8" in result.stderr
+
+
+def test_several_files_and_folders_are_scanned_first_and_paced_as_one(broker: FakeBroker, tmp_path: Path) -> None:
+    (tmp_path / "year").mkdir()
+    (tmp_path / "year" / "a.csv").write_text("time;n\n13.01.2025 10:00;1\n15.01.2025 10:00;3\n")
+    (tmp_path / "year" / "notes.pdf").write_text("")
+    pq.write_table(pa.table({"time": [datetime(2025, 1, 14)], "n": [2]}), tmp_path / "b.parquet")
+    paths = [str(tmp_path / "year"), str(tmp_path / "b.parquet"), "--timezone", "Europe/Madrid"]
+    for options, order in (([], [1, 3, 2]), (["--speed", FAST], [1, 2, 3]), (["--limit", "1"], [1])):
+        broker.published.clear()
+        result = replay(*paths, *options)
+        assert (result.exit_code, [attributes["n"] for _, _, attributes in broker.published]) == (0, order)
+    assert "left out 1 file of another format: " in result.stderr
+    assert broker.published[0][2]["time"] == "2025-01-13T09:00:00Z"
+    broker.published.clear()
+    (tmp_path / "c.csv").write_text("time,n\n2025-01-16,4\n,5\n")
+    result = replay(*paths, str(tmp_path / "c.csv"))
+    assert (result.exit_code, broker.published) == (1, [])
+    assert "c.csv: reading 2 has no time" in result.stderr

@@ -211,11 +211,12 @@ def test_open_readings(tmp_path: Path) -> None:
     assert isinstance(open_readings(tmp_path / "a.csv"), CsvFile)
     assert isinstance(open_readings(tmp_path / "a.ndjson"), JsonLinesFile)
     assert isinstance(open_readings(tmp_path / "a.data", "jsonl"), JsonLinesFile)
+    (tmp_path / "empty").mkdir()
     for path, format, reason in (
-        (tmp_path / "a.data", None, "specify it: --format madrid"),
+        (tmp_path / "a.data", None, "specify it: --format csv"),
         (tmp_path / "absent", None, "no such file"),
-        (tmp_path, "csv", "is a folder"),
-        (tmp_path, None, "no estaciones"),
+        (tmp_path / "empty", None, "has no files of readings"),
+        (tmp_path, "madrid", "no estaciones"),
         (tmp_path, "xml", "is not known"),
     ):
         with pytest.raises(ReadingsError, match=reason):
