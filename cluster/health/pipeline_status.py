@@ -32,7 +32,7 @@ class TableStatus(msgspec.Struct, kw_only=True):
     """The time until retention deletes the oldest unread row. None if nothing is unread, or nothing expires."""
     aggregates_lag_s: float = 0.0
     """How long ago the oldest commit was made that the aggregates do not include yet. 0 if they are up to date."""
-    task: Literal["", "erasing", "rebuilding", "aggregating"] = ""
+    task: Literal["", "erasing", "rebuilding", "importing", "aggregating"] = ""
     """The maintenance task in progress, if any. No new rows are loaded during an erasure or a rebuild."""
     error: str = ""
     """Why the last round failed for this table, or "" if it succeeded."""

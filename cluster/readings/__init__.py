@@ -24,6 +24,7 @@ imports, need pyarrow. See docs/reference/input-files.md.
     time_columns  finds and parses the columns with a file's timestamps
     times         detects the format and range of a file's timestamps
     dated         gives a file's readings their time in the attribute `time`
+    dated_batches does the same for batches
     ordering      sorts readings by time
     reading       extracts (station, quantity, value, time) from a publication
     envelope      reads one publication from JSON, for `kittiwake why`

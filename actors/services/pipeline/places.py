@@ -36,6 +36,21 @@ def log_of(config: Config) -> Log:
     return open_log(output_location(config))
 
 
+def log_or_empty(config: Config) -> Log:
+    """Like `log_of`, but return an empty log if the cluster has never run, so that no table has read any."""
+    from actors.broker.storage.output_storage import output_location
+    from cluster.output.disk import open_disk
+    from cluster.output.manifest import FOLDER
+    from cluster.output.reader import Log
+    from cluster.spark.pipeline.delta import Table
+
+    settings, output = settings_of(config), open_disk(output_location(config))
+    tables = (Table(open_disk(settings.to), name) for name in settings.tables)
+    if output.names(FOLDER) or any(one.refresh() and any(one.state.positions.values()) for one in tables):
+        return log_of(config)
+    return Log(output)
+
+
 def s3_keys(config: Config) -> list[bytes]:
     """Return the contents of the readable credentials files of the log and the tables."""
     from actors.broker.storage.output_storage import output_location

@@ -17,6 +17,7 @@ from actors.services.pipeline.places import settings_of
 from cluster.config import Config
 from cluster.output.disk import open_disk, write_whole
 from cluster.spark.pipeline.changes import PUBLISHED, Changes, Published, read_changes, read_published
+from cluster.spark.pipeline.muting import without_muted
 from cluster.spark.publishing import as_published
 
 
@@ -55,5 +56,7 @@ class AggregatePublisher:
 def _with_unix_times(changes: Changes) -> Iterator[pa.RecordBatch]:
     """Yield the rows with `start` in seconds, because a wrong clock's day can be outside the range of `datetime`."""
     for batch in changes._replace(replaced_us=None).batches():  # subscribers already have the unchanged rows
+        if not len(batch := without_muted(batch, changes.muted)):
+            continue
         seconds = batch["start"].cast(pa.timestamp("s", "UTC")).cast(pa.int64())
         yield batch.set_column(batch.schema.get_field_index("start"), "start", seconds)

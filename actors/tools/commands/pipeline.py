@@ -13,6 +13,7 @@ from actors.tools.commands.choosing import chosen_config
 from actors.tools.commands.erase import erase
 from actors.tools.commands.failures import CommandFailure
 from actors.tools.commands.options import cluster_option, json_option
+from actors.tools.commands.pipeline_import import import_files
 from actors.tools.commands.pipeline_waiting import finish, reported
 from actors.tools.commands.running import run
 from cluster.health.pipeline_status import PipelineReport
@@ -32,6 +33,7 @@ def pipeline() -> None:
 
 
 pipeline.add_command(erase)
+pipeline.add_command(import_files)
 
 
 @pipeline.command("run", short_help="Run the pipeline until Ctrl-C.")

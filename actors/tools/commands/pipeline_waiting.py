@@ -32,8 +32,9 @@ def finish(config: Config, name: str) -> TableStatus:
     """Wait until a table has finished its tasks and has caught up. Run the rounds here if no pipeline does."""
     from actors.services.pipeline.loader import describe, without_token
     from actors.services.pipeline.owning import OwnTables
-    from actors.services.pipeline.places import log_of, settings_of, table_statuses
-    from cluster.spark.pipeline import rounds
+    from actors.services.pipeline.places import log_or_empty, settings_of
+    from cluster.spark.pipeline import rounds, tuning
+    from cluster.spark.pipeline.status import read_status
 
     settings = settings_of(config)
     config = replace(config, pipeline=replace(settings, tables={name: settings.tables[name]}))
@@ -43,7 +44,7 @@ def finish(config: Config, name: str) -> TableStatus:
     local_pipeline = None
     while True:
         # New readings may keep arriving, so each stage only has to pass the moment at which it began.
-        (current,), now_s = table_statuses(config), time.time()
+        (current,), now_s = read_status(log_or_empty(config), settings_of(config)), time.time()
         if current.error and current.task != "erasing":
             raise CommandFailure(current.error)
         if not current.task and (not current.lag_rows or current.lag_s < now_s - begun_s):
@@ -65,11 +66,13 @@ def finish(config: Config, name: str) -> TableStatus:
             from cluster.spark.session import session
 
             try:
-                spark = session(f"kittiwake-{config.name}", master=settings.spark)
+                spark = session(
+                    f"kittiwake-{config.name}", master=settings.spark, **tuning.session_settings(settings.spark)
+                )
             except Exception as failure:  # its message may quote a token
                 raise CommandFailure(describe(failure)) from None
             permitted = OwnTables(config).permitted().settings
-            local_pipeline = rounds.Pipeline(spark, log_of(config), permitted, partial(click.echo, err=True))
+            local_pipeline = rounds.Pipeline(spark, log_or_empty(config), permitted, partial(click.echo, err=True))
         if error := local_pipeline.run_round()[0].error:
             raise CommandFailure(without_token(error))
 

@@ -18,6 +18,10 @@ from cluster.readings.times import Times, survey_times
 REPORT_AFTER_S = 2.0
 SAMPLE_READINGS = 100_000
 
+dates_option = click.option(
+    "--dates", type=click.Choice([*ORDERS, "unix"]), help="How to read ambiguous dates or numbers."
+)
+
 
 class TimeOptions(NamedTuple):
     attribute: str
@@ -48,7 +52,7 @@ def _announced(readings: Iterable[Publication]) -> Iterator[Publication]:
         yield publication
 
 
-def _zone(ctx: click.Context, param: click.Parameter, name: str | None) -> tzinfo | None:
+def parse_zone(ctx: click.Context, param: click.Parameter, name: str | None) -> tzinfo | None:
     try:
         return None if name is None else zoneinfo.ZoneInfo(name)
     except KeyError, ValueError, OSError:
@@ -65,8 +69,10 @@ def time_options[Command: Callable[..., Any]](command: Command) -> Command:
         metavar="NAME",
         help="The attribute of PATH that holds a reading's time, or several, as in Date+Time. '' converts no time.",
     )
-    @click.option("--dates", type=click.Choice([*ORDERS, "unix"]), help="How to read ambiguous dates or numbers.")
-    @click.option("--timezone", callback=_zone, metavar="ZONE", help="The zone of times that name none. Default: UTC.")
+    @dates_option
+    @click.option(
+        "--timezone", callback=parse_zone, metavar="ZONE", help="The zone of times that name none. Default: UTC."
+    )
     @functools.wraps(command)
     def with_timing(*args: Any, time_attribute: str, dates: str | None, timezone: tzinfo | None, **others: Any) -> Any:
         return command(*args, timing=TimeOptions(time_attribute, dates, timezone), **others)

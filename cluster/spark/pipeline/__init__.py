@@ -14,6 +14,11 @@
     derived     checks and guards the expressions of derived columns
     restoring   converts a table's rows back to the log's rows
     quantities  finds the readings in a table's rows
+    staging     reads files for an import, and requests it, without a Spark session
+    importing   loads the rows of imports
+    parts       writes those rows in the format of the log
+    ledger      records what a table has imported, and what waits
+    muting      keeps the aggregates of imports from being published
     tuning      the settings of Spark and its JVM
     delta       commits to a Delta table, and deletes its unused files
     folder      reads and writes a table's files with PyArrow

@@ -2,7 +2,7 @@
 
 import contextlib
 import io
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -15,6 +15,7 @@ from cluster.spark.pipeline.arrays import ARROW_TYPES, integers
 from cluster.spark.pipeline.columns import AGGREGATE, START, VERSION
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.periods import BEGIN_US, END_US
+from cluster.spark.pipeline.state import Muted
 
 BATCH_ROWS = 8_192
 _ALL_ROWS = -1  # lower than every version
@@ -50,6 +51,7 @@ class Changes(NamedTuple):
     after: int  # the rows with a higher `version` have changed
     replaced_us: tuple[int, int] | None
     """An inclusive range of `start` whose rows are all included, so the consumer must delete its other rows there."""
+    muted: Sequence[Muted] = ()  # the versions whose rows must not reach the broker's subscribers
 
     def batches(self) -> Iterator[pa.RecordBatch]:
         """Yield each changed row once, with the public columns of its file. The order is the same in every call."""
@@ -100,4 +102,6 @@ def _changes(table: Table, since: Position | None) -> Changes:
         one for one in table.files() if one.last_serial > after or max(low, one.first_us) <= min(high, one.last_us)
     ]
     paths = [f"{table.name}/{one.path}" for one in sorted(files, key=lambda one: (one.times_us, one.path))]
-    return Changes(position, after == _ALL_ROWS, table.lake, paths, after, (low, high) if ends else None)
+    return Changes(
+        position, after == _ALL_ROWS, table.lake, paths, after, (low, high) if ends else None, table.state.muted
+    )

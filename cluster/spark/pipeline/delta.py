@@ -309,7 +309,7 @@ class Table(Folder):
 
     def _write_copy(self, version: int, state: bytes) -> int:
         number = version << _RANDOM_BITS | secrets.randbits(_RANDOM_BITS)
-        self._write_file(f"{COPIES}/{number}", state)
+        self.write_file(f"{COPIES}/{number}", state)
         return number
 
     def _read_state(self, version: int, copy: int | None) -> Any:

@@ -43,12 +43,13 @@ class Folder:
         pq.write_table(
             rows, sink, compression="zstd", use_dictionary=texts, store_schema=False, write_page_checksum=True
         )
-        self._write_file(path, data := sink.getvalue().to_pybytes())
+        self.write_file(path, data := sink.getvalue().to_pybytes())
         ranged = (rows[one].cast(pa.int64()).to_numpy() for one in statistics_columns(rows.column_names))
         times_us, serials = ((int(column.min()), int(column.max())) for column in ranged)
         return DataFile(path, len(data), len(rows), time.time_ns() // 10**6, times_us, serials)
 
-    def _write_file(self, path: str, data: bytes) -> None:
+    def write_file(self, path: str, data: bytes) -> None:
+        """Create a file durably, at most one folder below the table's."""
         if isinstance(self.lake, RemoteDisk):
             self.lake.upload(f"{self.name}/{path}", data)
             return

@@ -89,7 +89,7 @@ class BatchLoader:
                 return batch, batch.state, table.columns, []
             self._begin(f"table {table.name}: loading {batch.rows:,} rows")
             with SparkStorage(self._spark, log.disk) as source, ExitStack() as stack:
-                self._limit_decoded_rows(log, batch)
+                tuning.limit_decoded_rows(self._spark, _row_bytes(log, batch))
                 rows = without_erased(read_ranges(source, log, batch.ranges), table.state)
                 if is_repeated:
                     # Compaction replaces a slot's last segment again and again, and may delete it during the queries.
@@ -101,7 +101,7 @@ class BatchLoader:
         if state == table.state:
             return
         table.add_columns(columns, replace(table.state, sources=state.sources))
-        if state.positions.keys() - table.state.positions.keys() and table.state.rows:
+        if state.positions.keys() - table.state.positions.keys() and table.state.rows > table.state.imports.rows:
             logger.warning("table %s: the matched output has a new ID; its new rows are appended", table.name)
         table.commit(state, files)
         for gap in batch.gaps:
@@ -212,11 +212,11 @@ class BatchLoader:
             files, rescued = write(layout, shape if survey else learnt, is_trial=False)
         return layout, files, rescued
 
-    def _limit_decoded_rows(self, log: Log, batch: Batch) -> None:
-        """Make Spark decode fewer rows at a time if they are large, because its default can take gigabytes."""
-        steps = [one.step for slot, offsets in batch.ranges.items() for one in log.segments(slot, *offsets)]
-        rows = 4096 * 2**25 // max([2**25, *steps])  # aim for 32 MiB; a `step` is the decoded size of 4,096 rows
-        self._spark.conf.set("spark.sql.parquet.columnarReaderBatchSize", str(max(rows, 1)))
+
+def _row_bytes(log: Log, batch: Batch) -> int:
+    """Return the size of a batch's larger rows. A segment's `step` is the decoded size of 4,096 rows."""
+    steps = (one.step for slot, offsets in batch.ranges.items() for one in log.segments(slot, *offsets))
+    return max(steps, default=0) // 4096
 
 
 def _survey(log: Log, batch: Batch, settings: TableSettings) -> Survey:

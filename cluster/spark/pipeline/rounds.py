@@ -18,14 +18,16 @@ from cluster.helpers.installation import source_name
 from cluster.output.disk import open_disk
 from cluster.output.errors import OutputError
 from cluster.output.reader import Log, log_on
-from cluster.spark.pipeline import aggregates, upkeep
+from cluster.spark.pipeline import aggregates, muting, upkeep
 from cluster.spark.pipeline.changes import read_published
 from cluster.spark.pipeline.delta import ConflictError, Table
 from cluster.spark.pipeline.erasing import aggregates_of, erase, pending_erasures
+from cluster.spark.pipeline.importing import load_parts
+from cluster.spark.pipeline.ledger import remove_garbage
 from cluster.spark.pipeline.loading import BatchLoader
 from cluster.spark.pipeline.rebuilding import rebuild
-from cluster.spark.pipeline.state import selection_of
-from cluster.spark.pipeline.status import check_definition, reason_of, settings_for, table_status
+from cluster.spark.pipeline.state import selection_of, unread
+from cluster.spark.pipeline.status import check_definition, reason_of, settings_for, table_status, view_of
 from cluster.spark.storage import SparkStorage
 
 BATCH_ROWS = 2_000_000
@@ -107,7 +109,10 @@ class Pipeline:
             table.close()
         elif name not in self._unfinished:
             aggregate()
-            attempt(self._maintain, table, rejected, settings_for(self._table, table, configured))
+            if table.state.imports.waiting:
+                attempt(self._import, table, rejected, configured, aggregate)
+            if table.exists:  # a lost race discards the loaded version
+                attempt(self._maintain, table, rejected, settings_for(self._table, table, configured))
         # Vacuum even after a failure, which a full disk may cause, but not while a rebuild has uncommitted files.
         if is_vacuum_due and name not in self._unfinished:
             self._vacuumed_s[name] = time.monotonic()
@@ -128,11 +133,17 @@ class Pipeline:
             if not self._advance(table, rejected, "erasing", steps):
                 return
         check_definition(table, configured)
+        if any(map(muting.is_muted, self._targets(table, settings))):
+            state = table.state
+            if state.imports.waiting and not state.rebuild and not unread(state, view_of(self.log, state)):
+                return  # the import's next batch follows at once
+            aggregate()
+            self._check_aggregated(table, settings)
+            muting.unmute(self._targets(table, settings))
         if table.state.rebuild:
             if table.state.expired_us is not None:
                 aggregate()  # a late reading must reach its expired window now, which the rebuild does not recompute
-                targets = (self._table(aggregate_name(table.name, one)) for one in settings.every)
-                if any(one.exists and one.state.batch < table.state.batch for one in targets):
+                if any(one.exists and one.state.batch < table.state.batch for one in self._targets(table, settings)):
                     raise ConflictError(table.name)  # an aggregate is still behind, so retry in the next round
             steps = rebuild(self._spark, self._loader, self.log, table, rejected, settings, self._batch_rows)
             if not self._advance(table, rejected, "rebuilding", steps):
@@ -145,6 +156,26 @@ class Pipeline:
         with SparkStorage(self._spark, self._lake) as storage:
             self._loader.load(storage, self.log, table, settings, self._batch_rows)
         upkeep.commit_rejected(table, table.state, rejected, settings)  # the rows that this batch rejected
+
+    def _import(self, table: Table, rejected: Table, configured: TableSettings, aggregate: Callable[[], None]) -> None:
+        """Load and aggregate a batch of imported rows."""
+        settings = settings_for(self._table, table, configured)
+        if settings.publish:
+            self._check_aggregated(table, settings)
+            muting.mute(self._targets(table, settings))
+        self._report(f"table {table.name}: importing")
+        load_parts(self._spark, self._loader, self.log, table, settings, self._batch_rows)
+        upkeep.commit_rejected(table, table.state, rejected, settings)
+        aggregate()
+
+    def _targets(self, table: Table, settings: TableSettings) -> list[Table]:
+        return [self._table(aggregate_name(table.name, period)) for period in settings.every]
+
+    def _check_aggregated(self, table: Table, settings: TableSettings) -> None:
+        """Raise ConflictError, so that the next round tries again, unless the aggregates are current."""
+        for one in self._targets(table, settings):
+            if not aggregates.is_current(table, one, settings) or one.is_foreign:
+                raise ConflictError(one.name)
 
     def _advance(self, table: Table, rejected: Table, task: str, fresh: Iterator[int]) -> bool:
         """Run a batch's worth of a task, so that the other tables need not wait. Return whether it is complete."""
@@ -161,7 +192,7 @@ class Pipeline:
         return False
 
     def _maintain(self, table: Table, rejected: Table, settings: TableSettings) -> None:
-        targets = [self._table(aggregate_name(table.name, period)) for period in settings.every]
+        targets = self._targets(table, settings)
         # Skip an aggregate whose latest commit is another program's, because a commit here would hide that change.
         current = [one for one in targets if aggregates.is_current(table, one, settings) and not one.is_foreign]
         row_tables = [one for one in (table, rejected) if one.exists]
@@ -171,7 +202,8 @@ class Pipeline:
         with SparkStorage(self._spark, self._lake) as storage:
             for one in row_tables:
                 upkeep.merge(storage, one, settings, self._report)
-            if settings.rows_retention_s and is_due and current == targets:  # every aggregate must have the rows first
+            # Every aggregate must have the rows first, and the rest of an import may still correct them.
+            if settings.rows_retention_s and is_due and current == targets and not table.state.imports.waiting:
                 for one in row_tables:
                     upkeep.expire(storage, one, settings, self._report)
                 self._expired_s[table.name] = time.monotonic()
@@ -181,6 +213,7 @@ class Pipeline:
         if not table.refresh():
             return
         table.vacuum()
+        remove_garbage(table)
         for derived in aggregates_of(self._table, table.name):
             # An interrupted batch of results is repeated from the same version, or it would have duplicates.
             published = read_published(self._lake, derived.name) if settings.publish else None

@@ -56,6 +56,23 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     """The keys whose rows have changed, or nothing if any may have."""
 
 
+class Imports(msgspec.Struct, frozen=True):
+    """The progress of a table's imports of files (`ledger.py`), and the counts of all their rows so far."""
+
+    ledger: str = ""  # the name of the current ledger, if there is one
+    waiting: int = 0  # the number of parts that are not loaded yet
+    rows: int = 0
+    rejected: int = 0
+    left_out: int = 0  # by the table's filter, or by an erasure
+
+
+class Muted(msgspec.Struct, frozen=True, array_like=True):
+    """An inclusive range of versions of a table of aggregates, which has no end yet if `last` is None."""
+
+    first: int
+    last: int | None
+
+
 class State(msgspec.Struct, frozen=True, kw_only=True):
     """The pipeline's progress and counters for a table. Tables of rejected rows or aggregates use only some fields."""
 
@@ -104,6 +121,9 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     """For aggregates, the inclusive ranges of time whose windows must be computed again."""
     former: list[tuple[int, str, str]] = []
     """For aggregates, the end, `timezone` and `stamps` of earlier settings, which apply where rows have expired."""
+    imports: Imports = Imports()
+    muted: list[Muted] = []
+    """For aggregates, the versions whose changes are not published, because they come from an import (`muting.py`)."""
 
 
 class LogView(NamedTuple):

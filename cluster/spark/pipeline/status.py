@@ -67,6 +67,8 @@ def _fill(
         return
     status.task = "erasing" if pending_erasures(table, log) else "rebuilding" if state.rebuild else ""
     table.check()
+    if state.imports.waiting:
+        status.task = status.task or "importing"
     effective = settings_for(tables, table, settings)
     for period in settings.every:
         derived = tables(aggregate_name(table.name, period))

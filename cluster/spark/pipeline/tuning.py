@@ -57,3 +57,8 @@ def tune(spark: SparkSession, rows: int) -> None:
 def fuse(spark: SparkSession, is_fused: bool) -> None:
     """Switch whole-stage code generation on or off. It is faster, but a long query exceeds Java's 64 KB per method."""
     spark.conf.set("spark.sql.codegen.wholeStage", is_fused)
+
+
+def limit_decoded_rows(spark: SparkSession, row_bytes: int) -> None:
+    """Make Spark decode about 32 MiB at a time if the rows are large, because its default can take gigabytes."""
+    spark.conf.set("spark.sql.parquet.columnarReaderBatchSize", str(max(2**25 // max(row_bytes, 2**13), 1)))

@@ -1,0 +1,171 @@
+"""Converts files of readings to rows of the log's format, and hands them to a table's rounds, without Spark.
+
+The rounds are the table's only loader, so an import never competes with a running pipeline. Nothing is imported until
+all files have been read, and from then on the rounds finish the import, whatever happens to this process.
+
+A row's origin makes the latest statement win in the aggregates: `_accepted` is when its file was read, and `_offset` is
+its number in the file. `_slot` is IMPORT_SLOT, which no log has, so the table's position in the log is not affected. A
+file with the same bytes as an earlier one is skipped, because it would undo the corrections since then.
+"""
+
+import contextlib
+import hashlib
+import itertools
+import secrets
+import time
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from datetime import tzinfo
+from typing import NamedTuple
+from zoneinfo import ZoneInfo
+
+from cluster.config.pipeline import REJECTED_SUFFIX, PipelineSettings, TableSettings
+from cluster.errors import SparkError
+from cluster.helpers.timestamps import Order
+from cluster.output.disk import open_disk
+from cluster.output.reader import Log
+from cluster.payloads.device_messages import FALLBACKS
+from cluster.payloads.reading_time import AHEAD_S, TIME
+from cluster.readings.dated_batches import DatedBatches
+from cluster.readings.formats import InputFile
+from cluster.readings.source import ReadingsError, ReadingsReport, naming
+from cluster.readings.table_form import TableOptions
+from cluster.readings.times import HEAD_READINGS
+from cluster.spark.pipeline.delta import ConflictError, Table
+from cluster.spark.pipeline.ledger import Ledger, is_missing, read_ledger, remove_parts, with_ledger
+from cluster.spark.pipeline.parts import Origin, PartWriter, with_time
+from cluster.spark.pipeline.rebuilding import ATTEMPTS
+from cluster.spark.pipeline.state import Imports
+from cluster.spark.pipeline.status import check_definition
+from cluster.spark.pipeline.upkeep import adopt
+
+
+class ImportOptions(NamedTuple):
+    form: TableOptions = TableOptions()
+    time_attribute: str | None = None
+    """The attribute with the time. By default it is the table's, or else it is detected."""
+    order: Order | None = None
+    zone: tzinfo | None = None
+    """The zone of times that name none. By default it is the table's."""
+    force: bool = False
+    """Whether to import a file that the table has imported before."""
+
+
+@dataclass
+class FileOutcome:
+    """What an import has done with one file."""
+
+    file: InputFile
+    imported_before_us: int | None = None
+    """When the same content was imported, if the file was skipped for that reason."""
+    report: ReadingsReport = field(default_factory=ReadingsReport)
+    remarks: list[str] = field(default_factory=list)
+    """How its format and its times were read."""
+
+
+def request_import(
+    log: Log,
+    pipeline: PipelineSettings,
+    name: str,
+    files: Sequence[InputFile],
+    options: ImportOptions,
+    show: Callable[[FileOutcome], None],
+) -> Imports:
+    """Read files, and make the following rounds load them into a table. Return the table's counts up to now.
+
+    Args:
+        show: Called after each file.
+
+    Raises:
+        ReadingsError: A file cannot be read, or one of its readings has no clear time. Nothing is imported.
+        SparkError: The table has stopped, or awaits a rebuild with other settings.
+    """
+    table, rejected = (Table(open_disk(pipeline.to), name + suffix) for suffix in ("", REJECTED_SUFFIX))
+    settings, writer = pipeline.tables[name], PartWriter(table, secrets.token_hex(8))
+
+    def refresh() -> Ledger:
+        adopt(log, table, rejected, settings)
+        check_definition(table, settings)
+        return read_ledger(table)
+
+    def commit() -> None:
+        ledger = refresh()
+        # Another import may have committed the same files in the meantime.
+        new = {digest: at for digest, at in accepted_us.items() if ledger.accepted_us.get(digest) == known.get(digest)}
+        parts = [one for one in writer.parts if one.digest in new]
+        if any(is_missing(table, one) for one in parts):
+            raise SparkError(f"table {name}: the import's temporary files were deleted while it paused; repeat it")
+        if new:
+            table.commit(with_ledger(table, Ledger(ledger.accepted_us | new, ledger.parts + parts)), [])
+
+    known, accepted_us = _retried(refresh).accepted_us, dict[str, int]()
+    latest_us = max(known.values(), default=0)
+    try:
+        for file in files:
+            with naming(file.name):
+                digest = _digest(file)
+                outcome = FileOutcome(file, None if options.force else accepted_us.get(digest, known.get(digest)))
+                if outcome.imported_before_us is None:
+                    # Even if the clock goes back, a later file must win.
+                    accepted_us[digest] = latest_us = max(time.time_ns() // 1000, latest_us + 1)
+                    _stage(outcome, Origin(file.path.name, digest, latest_us), settings, options, writer)
+            show(outcome)
+    except BaseException:
+        remove_parts(table, writer.parts)
+        raise
+    _retried(commit)
+    return table.state.imports
+
+
+def _retried[Result](step: Callable[[], Result]) -> Result:
+    for _ in range(ATTEMPTS - 1):
+        with contextlib.suppress(ConflictError):  # the pipeline may be running
+            return step()
+    return step()
+
+
+def _digest(file: InputFile) -> str:
+    if not file.path.is_file() and not file.path.is_dir():
+        raise ReadingsError("an import reads its input more than once, so it cannot use a pipe; save it as a file")
+    digest = hashlib.sha256(repr(sorted(file.partition.items())).encode())
+    for path in sorted(file.path.iterdir()) if file.path.is_dir() else [file.path]:
+        try:
+            with path.open("rb") as opened:
+                digest.update(hashlib.file_digest(opened, "sha256").digest())
+        except IsADirectoryError:
+            continue
+        except OSError as error:
+            raise ReadingsError(error.strerror or str(error)) from error
+    return digest.hexdigest()[:32]
+
+
+def _stage(
+    outcome: FileOutcome, origin: Origin, table: TableSettings, options: ImportOptions, writer: PartWriter
+) -> None:
+    source = outcome.file.open(options.form)
+    names = dict.fromkeys(name for one in itertools.islice(source, HEAD_READINGS) for name in one)
+    attribute = options.time_attribute or (table.time if table.time in names else TIME)
+    zone = options.zone or (None if table.timezone == "UTC" else ZoneInfo(table.timezone))
+    dated = DatedBatches(source, attribute, options.order, zone, [one for one in table.keys if one in names])
+    dated.seen.overrides_zone &= options.zone is not None
+    for batch, seconds in dated:
+        names |= dict.fromkeys(batch.columns)
+        if seconds.max() > origin.accepted_us / 1e6 + AHEAD_S:  # the table would date the reading by its import
+            raise ReadingsError("it has times over an hour in the future; for local times, use --timezone")
+        writer.add(origin, with_time(batch, seconds, table.time, dated.columns))
+    writer.finish_file()
+    if source.report.published:
+        _check_keys(names, table)
+    outcome.report = source.report
+    if read_as := getattr(source, "read_as", ""):
+        outcome.remarks.append(f"read as: {read_as}")
+    outcome.remarks += dated.remarks()
+
+
+def _check_keys(names: Collection[str], table: TableSettings) -> None:
+    """Refuse a file that does not name its devices, whose readings would replace each other in the aggregates."""
+    has_fallback = table.fallback is not False and any(one in names for one in FALLBACKS)
+    lacking = [one for one in (table.keys[:-1] if has_fallback else table.keys) if one not in names]
+    if lacking and table.every:
+        shown = ", ".join(itertools.islice(names, 20))
+        raise ReadingsError(f"no column is called {lacking[0]!r}, which is the table's key; rename one of {shown}")
