@@ -245,14 +245,19 @@ def with_rescued(state: State, rescued: Counter[str]) -> State:
     return replace(state, rescued=state.rescued + rescued.total(), rescued_values=recent)
 
 
-def rescued_in(table: Table, files: list[DataFile]) -> Counter[str]:
-    """Count the rescued values by attribute, in the files that may have some. Very long names have no statistics."""
-    counts = Counter[str]()
-    for opened in map(table.open, files):
+def may_have_rescued(table: Table, file: DataFile) -> bool:
+    """Return whether a file's statistics allow for rescued values. Very long names have no statistics."""
+    with table.open(file) as opened:
         footer = opened.metadata
         indexes = [at for at, path in enumerate(opened.reader.column_paths) if path[0] == RESCUED]  # keys, then values
-        key_chunks = (footer.row_group(one).column(at) for one in range(footer.num_row_groups) for at in indexes[:1])
-        if any(one.statistics is None or one.statistics.null_count != one.num_values for one in key_chunks):
-            for rows in opened.iter_batches(1024, columns=[RESCUED], use_threads=False):
-                counts.update({one["values"]: one["counts"] for one in rows[RESCUED].keys.value_counts().to_pylist()})
+    key_chunks = (footer.row_group(one).column(at) for one in range(footer.num_row_groups) for at in indexes[:1])
+    return any(one.statistics is None or one.statistics.null_count != one.num_values for one in key_chunks)
+
+
+def rescued_in(table: Table, files: list[DataFile]) -> Counter[str]:
+    """Count the rescued values by attribute."""
+    counts = Counter[str]()
+    for opened in (table.open(one) for one in files if may_have_rescued(table, one)):
+        for rows in opened.iter_batches(1024, columns=[RESCUED], use_threads=False):
+            counts.update({one["values"]: one["counts"] for one in rows[RESCUED].keys.value_counts().to_pylist()})
     return counts

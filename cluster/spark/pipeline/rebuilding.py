@@ -24,7 +24,7 @@ from cluster.spark.pipeline.columns import FIXED, attributes_of, rebuilt, with_d
 from cluster.spark.pipeline.delta import ConflictError, Table
 from cluster.spark.pipeline.erasing import without_erased
 from cluster.spark.pipeline.files import DataFile, chunks_of, rows_in
-from cluster.spark.pipeline.loading import BatchLoader
+from cluster.spark.pipeline.loading import BatchLoader, may_have_rescued
 from cluster.spark.pipeline.restoring import restored, restored_rejected
 from cluster.spark.pipeline.state import Selection, definition_of, first_state, position, row_settings, selection_of
 from cluster.spark.pipeline.status import view_of
@@ -83,6 +83,9 @@ def rebuild(
     is_log_older = any(end < offsets.get(slot, 0) for slot, end in ends.items())
     former_filters = [("false", True)] if is_log_older else old.selections  # "false" has selected nothing
     is_reselected = any(one != selection for one in former_filters)  # the filter has changed, so read the log too
+    is_time_hidden = settings.time == old.definition["time"] and not (
+        settings.expect or settings.time in settings.columns
+    )
     layout = rebuilt(table.columns, settings, old.sources)
     state = replace(old, rows=0, rejected=0, rescued=0, rescued_values={}, sources=layout.sources, is_counted=True)
     columns, files, rejected_files = layout.columns, list[DataFile](), list[DataFile]()
@@ -96,7 +99,11 @@ def rebuild(
 
     def read_stored(owner: Table, part: list[DataFile], lake: SparkStorage, output: SparkStorage) -> DataFrame:
         stored = owner.read(lake, part, owner.columns_in(part))
-        rows = restored(stored, owner.columns, old) if owner is table else restored_rejected(stored, old)
+        if owner is table:
+            has_rescued = any(may_have_rescued(table, one) for one in part)
+            rows = restored(stored, owner.columns, old, has_rescued=has_rescued, is_time_hidden=is_time_hidden)
+        else:
+            rows = restored_rejected(stored, old)
         if not is_reselected:
             return rows
         # A narrower filter removes only rows that the log still has, so that another rebuild can bring them back.
@@ -114,12 +121,12 @@ def rebuild(
             rows = rows.join(stored.toDF(*_IDENTITY), [*_IDENTITY], "anti")
         return rows
 
-    def write(read: Callable[[SparkStorage, SparkStorage], DataFrame], count: int) -> None:
+    def write(read: Callable[[SparkStorage, SparkStorage], DataFrame], count: int, *, is_copied: bool) -> None:
         nonlocal state, columns
         tune(spark, count)
         with SparkStorage(spark, table.lake) as lake, SparkStorage(spark, log.disk) as output:
             rows, everything = without_erased(read(lake, output), old), replace(settings, filter="*", messages="all")
-            with copied(rows):
+            with copied(rows) if is_copied else contextlib.nullcontext():
                 before = replace(state, rejected_files=[])
                 state, columns, written = loader.write(lake, table, everything, rows, columns, before, count)
         paths.extend(f"{table.name}/{one.path}" for one in written)
@@ -127,15 +134,18 @@ def rebuild(
         files.extend(written)
         rejected_files.extend(state.rejected_files)
 
+    # A step may query its rows several times. It copies them first if they are slow to restore, or depend on the log.
     steps = [
-        (partial(read_stored, one, part), rows_in(part)) for one in tables for part in chunks_of(one.files(), size)
+        (partial(read_stored, one, part), rows_in(part), is_reselected or one is rejected)
+        for one in tables
+        for part in chunks_of(one.files(), size)
     ]
     for slot, end in ends.items() if is_reselected else ():
         firsts = range(log.slots()[slot].first, end, size)
-        steps += [(partial(read_newly_selected, slot, first), min(size, end - first)) for first in firsts]
+        steps += [(partial(read_newly_selected, slot, first), min(size, end - first), True) for first in firsts]
     try:
-        for read, count in steps:
-            replanning(log, partial(write, read, count))
+        for read, count, is_copied in steps:
+            replanning(log, partial(write, read, count, is_copied=is_copied))
             yield count
         # Another program's VACUUM takes uncommitted files for garbage.
         if not all(one.is_latest() for one in tables) or any(table.lake.size(path) < 0 for path in paths):

@@ -1,22 +1,26 @@
 """Converts a table's rows and its rejected rows back to rows of the log, for a rebuild.
 
 A table has a column per attribute, and keeps values that fit no column as text in `_rescued`. The log (the matched
-output) has a map per type instead. The conversion first *tags* each value, as text, with the log's map for it:
+output) has a map per type instead. A column's type decides its map. A rescued or rejected value is text, and is first
+*tagged* with its likely map, which takes many times longer:
 
     table    temp = 21.5, _rescued = {door: "true"}
-    tagged   {temp: (log_map "numbers", text "21.5"), door: (log_map "flags", text "true")}
+    tagged   {door: (log_map "flags", text "true")}
     log      numbers = {temp: 21.5}, flags = {door: true}
 
 Values that the `derive` setting has computed are left out. Columns whose names start with KEPT are passed through.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
 
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
+from cluster.helpers.timestamps import UNSET_GPS_S
+from cluster.payloads.reading_time import STAMPS
 from cluster.readings.reading import ReadingColumns
-from cluster.spark.attributes import literal
+from cluster.spark.attributes import any_of, literal
 from cluster.spark.jobs.readings import event_time
 from cluster.spark.pipeline.columns import DERIVED, RESCUED, TIME, Columns, Layout
 from cluster.spark.pipeline.derived import FAILED, FAILED_PREFIX, identifier
@@ -33,6 +37,13 @@ _SPELLINGS = {
 }
 
 
+class _Entry(NamedTuple):
+    """SQL for one entry of a map of the log."""
+
+    name_and_value: str
+    is_present: str
+
+
 def _guessed_map(text_sql: str) -> str:
     """Return SQL that guesses the log's map for a text, by how Spark prints numbers and booleans."""
     cases = (f"WHEN {text_sql} RLIKE {literal(pattern)} THEN '{log_map}'" for log_map, pattern in _SPELLINGS.items())
@@ -42,16 +53,34 @@ def _guessed_map(text_sql: str) -> str:
 _GUESSED_MAP = _guessed_map("text")  # for the SQL variable `text`
 
 
-def restored(rows: DataFrame, columns: Columns, state: State) -> DataFrame:
-    """Restore the rows of a table that has this state. Null attributes were not stored, and stay missing."""
+def restored(
+    rows: DataFrame, columns: Columns, state: State, *, has_rescued: bool = True, is_time_hidden: bool = False
+) -> DataFrame:
+    """Restore the rows of a table that has this state. Null attributes were not stored, and stay missing.
+
+    Args:
+        is_time_hidden: Whether nothing but a row's time depends on its time attribute, which may then be a number.
+    """
     present = set(rows.columns)
     attributes = Layout({name: columns[name] for name in columns if name in present}, state.sources).by_attribute
-    entries = [f"{literal(one)}, {_tag_columns(attributes[one])}" for one in attributes if not one.startswith(DERIVED)]
-    from_columns = f"CAST(map({', '.join(entries)}) AS map<string, struct<log_map: string, text: string>>)"
-    is_failed_derivation = f"startswith(name, '{FAILED_PREFIX}') AND text = '{FAILED}'"
-    from_rescued = f"IF(isnull(text) OR {is_failed_derivation}, NULL, {_tag(_GUESSED_MAP, 'text')})"
-    prefer_column = f"(name, from_column, text) -> coalesce(from_column, {from_rescued})"
-    return _log_rows(rows, f"map_zip_with({from_columns}, coalesce({RESCUED}, map()), {prefer_column})", state)
+    entries: dict[str, list[_Entry]] = {log_map: [] for log_map in _SQL_TYPE_OF_MAP}
+    for name in (one for one in attributes if not one.startswith(DERIVED)):
+        for log_map, entry in _column_entries(name, attributes[name]).items():
+            entries[log_map].append(entry)
+    maps = [f"{_map_sql(own, _SQL_TYPE_OF_MAP[log_map])} AS {log_map}" for log_map, own in entries.items()]
+    rows = rows.selectExpr(*_passed_sql(rows), RESCUED, *maps)
+    if has_rescued:
+        is_failed_derivation = f"startswith(name, '{FAILED_PREFIX}') AND text = '{FAILED}'"
+        is_in_column = " OR ".join(f"isnotnull({log_map}[name])" for log_map in _SQL_TYPE_OF_MAP)
+        texts = f"map_filter({RESCUED}, (name, text) -> NOT (isnull(text) OR {is_failed_derivation} OR {is_in_column}))"
+        rows = rows.selectExpr(
+            "*", f"transform_values({texts}, (name, text) -> {_tag(_GUESSED_MAP, 'text')}) AS tagged"
+        )
+        merged = {one: f"IF(isnull(tagged), {one}, map_concat({one}, {_tagged_sql(one)}))" for one in _SQL_TYPE_OF_MAP}
+        rows = rows.withColumns({one: F.expr(sql) for one, sql in merged.items()})
+    rows = rows.withColumn("nulls", F.expr("CAST(array() AS array<string>)")).drop(RESCUED, "tagged")
+    may_have_stamps = has_rescued or not attributes.keys().isdisjoint(STAMPS)
+    return _finished(rows, state, may_have_stamps=may_have_stamps, is_time_hidden=is_time_hidden)
 
 
 def restored_names(rows: DataFrame, columns: Columns, state: State, attributes: Collection[str]) -> list[Column]:
@@ -79,21 +108,47 @@ def restored_rejected(rows: DataFrame, state: State) -> DataFrame:
     quoted_member = "regexp_extract(to_json(map(name, text)), '(?s)[{](.*)[}]', 1)"  # such as "door":"true"
     was_string = f"contains(attributes, {quoted_member})"
     log_map = f"CASE WHEN isnull(text) THEN 'nulls' WHEN {was_string} THEN 'strings' ELSE {_GUESSED_MAP} END"
-    return _log_rows(rows, f"transform_values({texts}, (name, text) -> {_tag(log_map, 'text')})", state)
+    rows = rows.selectExpr(
+        *_passed_sql(rows), f"transform_values({texts}, (name, text) -> {_tag(log_map, 'text')}) AS tagged"
+    )
+    nulls = "map_keys(map_filter(tagged, (name, value) -> value.log_map = 'nulls')) AS nulls"
+    maps = (f"{_tagged_sql(one)} AS {one}" for one in _SQL_TYPE_OF_MAP)
+    return _finished(rows.selectExpr("*", *maps, nulls).drop("tagged"), state)
 
 
 def _tag(log_map_sql: str, value_sql: str) -> str:
     return f"named_struct('log_map', {log_map_sql}, 'text', string({value_sql}))"
 
 
-def _tag_columns(names_by_type: dict[str, str]) -> str:
-    """Return SQL for the tagged value of one attribute, from the first of its columns that is not null."""
+def _tagged_sql(log_map: str) -> str:
+    """Return SQL for the values in the column `tagged` that belong in one map of the log."""
+    entries = f"map_filter(tagged, (name, value) -> value.log_map = '{log_map}')"
+    return f"transform_values({entries}, (name, value) -> CAST(value.text AS {_SQL_TYPE_OF_MAP[log_map]}))"
+
+
+def _column_entries(name: str, names_by_type: dict[str, str]) -> dict[str, _Entry]:
+    """Return an attribute's entry for each map of the log. In a row, the first of its columns with a value counts."""
     column = {kind: identifier(names_by_type[kind]) for kind in _MAP_OF_COLUMN_TYPE if kind in names_by_type}
-    tagged = {kind: _tag(literal(_MAP_OF_COLUMN_TYPE[kind]), column[kind]) for kind in column}
-    cases = [f"WHEN isnotnull({column[kind]}) THEN {tagged[kind]}" for kind in column]
+    cases = [f"WHEN isnotnull({column[kind]}) THEN '{kind}'" for kind in column]
     if "double" in column and "string" in column:  # numeric text is in both, unless a user has corrected the number
-        cases.insert(0, f"WHEN try_cast({column['string']} AS double) = {column['double']} THEN {tagged['string']}")
-    return f"CASE {' '.join(cases)} END"
+        cases.insert(0, f"WHEN try_cast({column['string']} AS double) = {column['double']} THEN 'string'")
+    entries = {}
+    for kind, value in column.items():
+        log_map = _MAP_OF_COLUMN_TYPE[kind]
+        is_present = f"isnotnull({value})" if len(column) == 1 else f"CASE {' '.join(cases)} END <=> '{kind}'"
+        entries[log_map] = _Entry(f"{literal(name)}, CAST({value} AS {_SQL_TYPE_OF_MAP[log_map]})", is_present)
+    return entries
+
+
+def _map_sql(entries: Sequence[_Entry], sql_type: str) -> str:
+    """Return SQL for a map of the entries that are present. It has no lambda, which Spark would only interpret."""
+    empty = f"CAST(map() AS map<string, {sql_type}>)"
+    singles = [f"IF({one.is_present}, map({one.name_and_value}), {empty})" for one in entries]
+    if len(singles) <= 1:
+        return singles[0] if singles else empty
+    lacks_some = f"array_contains(array({', '.join(one.is_present for one in entries)}), false)"
+    whole = f"map({', '.join(one.name_and_value for one in entries)})"
+    return f"IF({lacks_some}, map_concat({', '.join(singles)}), {whole})"
 
 
 def _origin_sql() -> list[str]:
@@ -102,23 +157,26 @@ def _origin_sql() -> list[str]:
     return [f"{filled.get(in_table, in_table)} AS {in_log}" for in_table, in_log in ORIGIN.items()]
 
 
-def _log_rows(rows: DataFrame, tagged_sql: str, state: State) -> DataFrame:
-    """Build the log's columns from `tagged_sql`, a map from each attribute to its tagged value."""
-    kept = [identifier(one) for one in rows.columns if one.startswith(KEPT)]
-    rows = rows.selectExpr(TIME, *_origin_sql(), *kept, f"{tagged_sql} AS tagged")
-    maps = []
-    for log_map, sql_type in _SQL_TYPE_OF_MAP.items():
-        entries = f"map_filter(tagged, (name, value) -> value.log_map = '{log_map}')"
-        maps.append(f"transform_values({entries}, (name, value) -> CAST(value.text AS {sql_type})) AS {log_map}")
-    nulls = "map_keys(map_filter(tagged, (name, value) -> value.log_map = 'nulls')) AS nulls"
-    rows = _with_time_attribute(rows.selectExpr("*", *maps, nulls), state.definition["time"]).drop("tagged", TIME)
+def _passed_sql(rows: DataFrame) -> list[str]:
+    return [TIME, *_origin_sql(), *(identifier(one) for one in rows.columns if one.startswith(KEPT))]
+
+
+def _finished(
+    rows: DataFrame, state: State, *, may_have_stamps: bool = True, is_time_hidden: bool = False
+) -> DataFrame:
+    """Put the device's timestamp back among the attributes. A table stores a usable one only as the row's time."""
+    name = state.definition["time"]
+    time_without_stamp = event_time(ReadingColumns(), F.lit(None).cast("timestamp"), has_stamps=may_have_stamps)
+    is_stored = any_of([F.array_contains("nulls", name), *(F.col(one)[name].isNotNull() for one in _SQL_TYPE_OF_MAP)])
+    had_stamp, seconds = ~is_stored & (F.col(TIME) != time_without_stamp), F.unix_micros(TIME) / 1e6
+    as_number = seconds.between(UNSET_GPS_S[1], 4e9) & is_time_hidden  # where `usual_time` reads a number exactly
+    stamps = {
+        "numbers": (had_stamp & as_number, seconds),
+        "strings": (had_stamp & ~as_number, F.date_format(TIME, "yyyy-MM-dd'T'HH:mm:ss.SSSSSS'Z'")),
+    }
+    maps = {
+        one: F.when(is_wanted, F.map_concat(one, F.create_map(F.lit(name), value))).otherwise(F.col(one))
+        for one, (is_wanted, value) in stamps.items()
+    }
     # `inline` changes no row. It stops filter pushdown, which would repeat the conversion for each use of an attribute.
-    return rows.select(F.inline(F.array(F.struct("*"))))
-
-
-def _with_time_attribute(rows: DataFrame, name: str) -> DataFrame:
-    """Put the device's timestamp back into `strings`. A table stores a usable one only as the row's time."""
-    time_without_stamp = event_time(ReadingColumns(), own=F.lit(None).cast("timestamp"))
-    had_stamp = F.col("tagged")[name].isNull() & (F.col(TIME) != time_without_stamp)
-    stamp = F.create_map(F.lit(name), F.date_format(TIME, "yyyy-MM-dd'T'HH:mm:ss.SSSSSS'Z'"))
-    return rows.withColumn("strings", F.coalesce(F.when(had_stamp, F.map_concat("strings", stamp)), "strings"))
+    return rows.withColumns(maps).drop(TIME).select(F.inline(F.array(F.struct("*"))))
