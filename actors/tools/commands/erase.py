@@ -67,9 +67,8 @@ def erase(devices: tuple[str, ...], file: TextIO | None, config_path: str | None
         check_output(config, storage.disk)
         name = store_erasure(storage.disk, request)
         count = plural(len(request.devices), "device")
-        click.echo(
-            f"the matched output no longer returns the readings of {count}; after Ctrl-C, run this command again"
-        )
+        click.echo(f"the matched output no longer returns the readings of {count}")
+        click.echo("erasing the other copies; after Ctrl-C, run this command again", err=True)
         report = _Report()
         _erase_in_cluster(config, storage, report)
     if own_tables is not None:
