@@ -169,12 +169,13 @@ class Scanner:
         alphabetical = np.asarray(pc.sort_indices(encoded.dictionary))
         key_numbers = self.series.keys.number(encoded.dictionary.take(alphabetical).to_pylist())
         ranks = np.argsort(alphabetical).astype(np.min_scalar_type(len(alphabetical)))[np.asarray(encoded.indices)]
+        is_unnamed = np.asarray(pc.equal(encoded.dictionary, ""))[np.asarray(encoded.indices)]
         rows = rows.drop_columns([_KEY]).combine_chunks()
         times = integers(rows[TIME])
         starts = self.grid.starts(self.grid.moments(times))
         order = np.lexsort((times, ranks))
         keys = key_numbers[ranks[order]]
-        identities = self._order_repeats(rows, order, run_starts(keys, times[order]))
+        identities = self._order_repeats(rows, order, run_starts(keys, times[order]), is_unnamed)
 
         attributes = [name for name in rows.column_names if name not in (TIME, *ACCEPTED_ORDER)]
         values = sum(len(rows) - rows[name].null_count for name in attributes)
@@ -187,14 +188,19 @@ class Scanner:
             if (readings := self._readings(rows.take(at), part)) is not None:
                 yield readings
 
-    def _order_repeats(self, rows: pa.Table, order: Integers, is_new_time: np.ndarray) -> Integers:
+    def _order_repeats(
+        self, rows: pa.Table, order: Integers, is_new_time: np.ndarray, is_unnamed: np.ndarray
+    ) -> Integers:
         """Sort the rows with one key and time by their acceptance, in `order`. Return the identity of each.
 
-        Rows that are dated by their arrival go first, and each has an identity of its own.
+        Rows that name no device, are dated by their arrival or have a doubtful time go first, and each has an identity
+        of its own.
         """
         tied = np.flatnonzero(~is_new_time | ~np.roll(is_new_time, -1))
         repeats = rows.take(order[tied])
-        is_separate = is_dated_by_arrival(repeats, self.source.state.sources)
+        is_separate = is_unnamed[order[tied]] | is_dated_by_arrival(repeats, self.source.state.sources)
+        if RESCUED in repeats.column_names:  # a local time whose pass of a repeated hour is unknown (`times.py`)
+            is_separate |= np.asarray(pc.map_lookup(repeats[RESCUED], self.source.settings.time, "first").is_valid())
         accepted = [integers(repeats[name]) for name in reversed(ACCEPTED_ORDER) if name in rows.column_names]
         resorted = np.lexsort((*accepted, ~is_separate, np.cumsum(is_new_time)[tied]))
         order[tied] = order[tied][resorted]

@@ -131,7 +131,7 @@ def _check_table(to, table, status, publications) -> None:
         is_undated = reading_time_s(attributes, accepted_s, name=table.time) == reading_time_s(
             attributes, accepted_s, name="\0"
         )
-        identity = (row["_slot"], row["_offset"]) if is_undated else row["time"]
+        identity = (row["_slot"], row["_offset"]) if is_undated or not device else row["time"]
         for period, values in windows.items():
             start = _start(row["time"].astimezone(UTC), table, period)
             for one in readings_of(measured, columns, 0):
