@@ -41,7 +41,7 @@ class TableSettings(Settings, frozen=True):
     1.8}`.
     expect: Filters by name. A row that fails one goes to the table `NAME_rejected`.
     every: The periods of the aggregates, such as `15m`, `1h` and `1d`, which go to tables such as `NAME_1h`.
-    timezone: The IANA time zone whose clock defines the windows.
+    timezone: The IANA time zone whose clock defines the windows, and in which a time without a zone is read.
     stamps: Whether a timestamp marks the `end` or the `start` of a measurement. `start` gives the windows of Spark,
     pandas and SQL. With `end`, a reading of exactly 10:00 counts in the hour from 09:00. null keeps the choice of the
     table's existing aggregates, and is otherwise `start`.

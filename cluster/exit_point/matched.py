@@ -25,6 +25,7 @@ from cluster.wire.content import (
     UNSTORED,
     Content,
     content_attributes,
+    mark_text,
     take_content,
 )
 from cluster.wire.results import PER_SEPARATOR, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
@@ -67,8 +68,8 @@ def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[st
         content = msgspec.structs.replace(content, expires_s=None, split_message=split_message)
         return {**content_attributes(content, sys.maxsize), **attributes}
     if text.startswith(ABOUT_HEADS, 1):  # a will or a message on a side topic keeps its mark (`About`)
-        mark = Content(about=(take_content(attributes) or Content()).about)
-        return {CONTENT: UNSTORED + content_attributes(mark, sys.maxsize)[CONTENT][1:], **attributes}
+        mark = mark_text((take_content(attributes) or Content()).about)
+        return {CONTENT: mark, **attributes}
     _drop_content(attributes)
     return attributes if type(attributes.get("topic")) is str else {CONTENT: UNSTORED, **attributes}
 

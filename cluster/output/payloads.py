@@ -3,6 +3,7 @@
 The attributes are grouped by type, because the output does not keep their order.
 """
 
+import re
 from collections.abc import Iterable
 from typing import Any
 
@@ -13,7 +14,7 @@ import pyarrow.compute as pc
 
 from cluster.output.evaluate import COLUMNS, halves
 from cluster.output.rows import fixed
-from cluster.wire.content import CONTENT, UNSTORED, take_content
+from cluster.wire.content import ABOUT_HEADS, CONTENT, UNSTORED, about_of, mark_text, take_content
 from cluster.wire.results import PER_SEPARATOR, PUBLISHER_PREFIX
 
 # The type bytes of MessagePack. True is _FALSE + 1.
@@ -76,14 +77,19 @@ def original_payloads(strings: pa.MapArray) -> pa.BinaryArray:
 
 
 def without_payloads(strings: pa.MapArray) -> pa.MapArray:
-    """Return the column `strings` as it would be without `output.payloads`."""
+    """Return the column `strings` without payloads. A message that may be no reading keeps its mark (`About`)."""
     # An entry that starts with PER_SEPARATOR belongs to a rule's result, and is not a payload.
     is_payload = pc.and_not(pc.equal(strings.keys, CONTENT), pc.starts_with(strings.items, PER_SEPARATOR))
     if not is_payload.true_count:
         return strings
-    kept = np.flatnonzero(~is_payload.to_numpy(zero_copy_only=False))
+    items = strings.items
+    is_marked = pc.and_(is_payload, pc.match_substring_regex(items, f"^.(?:{'|'.join(map(re.escape, ABOUT_HEADS))})"))
+    if is_marked.true_count:
+        marks = [mark_text(about_of({CONTENT: one})) for one in items.filter(is_marked).to_pylist()]
+        items = pc.replace_with_mask(items, is_marked, pa.array(marks, items.type))
+    kept = np.flatnonzero(~pc.and_not(is_payload, is_marked).to_numpy(zero_copy_only=False))
     begins = np.searchsorted(kept, strings.offsets.to_numpy()).astype(np.int32)
-    return pa.MapArray.from_arrays(begins, strings.keys.take(kept), strings.items.take(kept), type=strings.type)
+    return pa.MapArray.from_arrays(begins, strings.keys.take(kept), items.take(kept), type=strings.type)
 
 
 def _values(column: str, values: pa.Array) -> pa.BinaryArray:

@@ -8,7 +8,7 @@ A reading's time is the first usable one of:
 
 A negative `time_offset` is added to the last two. A rule without `at` skips the first, because its timers must not
 depend on a device's clock. The output's column `time_published` counts only on request, because subscribers do not get
-it, and it depends on how the publisher batches. `spark/jobs/readings.py` has the same definition for Spark.
+it, and it depends on how the publisher batches. `spark/times.py` has the same definition for Spark.
 """
 
 import re
@@ -52,6 +52,8 @@ Each of their own parsers accepts more. A date such as 02/03/2026 is ambiguous, 
 """
 _TEXT_TIME = re.compile(TEXT_TIME, re.ASCII)
 PLAIN_DAY: Final = rf"\s*(?:{_DAY})\s*"
+LOCAL_TIME: Final = rf"(?i)\s*(?:{_DAY})(?:[ T_/:-]{_CLOCK})?\s*"
+"""The forms of TEXT_TIME that have no zone."""
 
 
 def first_accepted_s(attributes: Mapping[str, Any], accepted_s: float) -> float | None:

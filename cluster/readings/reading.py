@@ -3,7 +3,8 @@
 If the attribute `quantity` names a number or a text, as in Madrid's files, the publication has that one reading.
 Otherwise each numeric attribute is a reading, except those named in ReadingColumns. Station names may be numbers.
 
-`cluster/payloads/reading_time.py` defines a reading's time.
+`cluster/payloads/reading_time.py` defines a reading's time. `readings_of` serves the web pages, which take one
+publication at a time. `cluster/spark/readings.py` finds the readings in stored publications.
 """
 
 from collections.abc import Mapping
@@ -20,6 +21,12 @@ class ReadingColumns(msgspec.Struct, frozen=True, kw_only=True):
     """The attribute names and time conventions used to extract readings from publications."""
 
     station: str = "station"
+    groups: tuple[str, ...] = ()
+    """The attributes that precede `station` in a device's name in Spark, such as a customer."""
+    fallback: bool = True
+    """Whether Spark names a publication without `station` by `device` or its topic."""
+    types: tuple[tuple[str, str], ...] = ()
+    """The attributes whose types a table's `columns` declares, with those types."""
     quantity: str = "quantity"
     time: str = TIME
     latitude: str = "lat"
@@ -27,7 +34,7 @@ class ReadingColumns(msgspec.Struct, frozen=True, kw_only=True):
     others: tuple[str, ...] = ("altitude", "station_id")
     """The numeric attributes that are not measurements, in a publication without a `quantity` attribute."""
     timezone: str = "UTC"
-    """The IANA time zone that defines days and hours of the day."""
+    """The IANA time zone that defines days and hours of the day. In Spark, it is also that of a time without a zone."""
     stamps: Literal["end", "start"] = "end"
     """Whether a timestamp marks the end or the start of the measured interval."""
     ahead_s: int = AHEAD_S
@@ -36,6 +43,10 @@ class ReadingColumns(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a stored reading without a timestamp is dated by the output's column `time_published`."""
     zone_names: bool = False
     """Whether Spark accepts a timestamp that ends with a zone's name, such as `CET` or `Europe/Madrid`."""
+
+    @property
+    def keys(self) -> tuple[str, ...]:
+        return (*self.groups, self.station)
 
     @property
     def not_measured(self) -> tuple[str, ...]:

@@ -1,7 +1,7 @@
 """Reads the matched output and the pipeline's tables with Apache Spark. Requires the `spark` extra."""
 
 from cluster.errors import SparkError
-from cluster.spark import distance, find_java, flag, follow, number, read, read_table, register, session, text
+from cluster.spark import distance, find_java, flag, follow, number, read, read_table, readings, register, session, text
 
 __all__ = [
     "SparkError",
@@ -12,6 +12,7 @@ __all__ = [
     "number",
     "read",
     "read_table",
+    "readings",
     "register",
     "session",
     "text",

@@ -4,6 +4,7 @@
     spark.read.format("kittiwake").load("out/")                  see cluster.spark.source
     spark.readStream.format("kittiwake").load("out/")
     read(spark, "out/", filter="no2 > 40")                       see cluster.spark.frames
+    readings(read(spark, "out/"), key="meter")                   see cluster.spark.readings
     read_table(spark, "lake/air")                                see cluster.spark.tables
     number("no2"), text("station"), flag("door")                 see cluster.spark.attributes
 
@@ -32,6 +33,8 @@ Requires the `spark` extra.
     numerals      the text that counts as a number
     devices       whether a row is a reading, and the name of its device
     erased        whether a row is erased
+    times         the event time of a row
+    readings      the readings in the rows: device, time, quantity and value
     jobs/         the jobs of `kittiwake analyse`
     pipeline/     loads the log into typed Delta Lake tables
 """
@@ -40,7 +43,20 @@ from cluster.spark.attributes import flag, number, text
 from cluster.spark.frames import follow, read
 from cluster.spark.java import find_java
 from cluster.spark.places import distance
+from cluster.spark.readings import readings
 from cluster.spark.session import register, session
 from cluster.spark.tables import read_table
 
-__all__ = ["distance", "find_java", "flag", "follow", "number", "read", "read_table", "register", "session", "text"]
+__all__ = [
+    "distance",
+    "find_java",
+    "flag",
+    "follow",
+    "number",
+    "read",
+    "read_table",
+    "readings",
+    "register",
+    "session",
+    "text",
+]

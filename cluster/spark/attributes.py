@@ -13,10 +13,28 @@ from collections.abc import Callable, Sequence
 from pyspark.sql import Column
 from pyspark.sql import functions as F
 
+from cluster.spark.numerals import DECIMAL, IDENTIFIER
+
 
 def number(name: str | Column) -> Column:
-    """Return a numeric attribute as a double column, null where it is missing or not a number."""
-    return _named(F.coalesce(F.col("numbers")[name], F.col("integers")[name].cast("double")), name)
+    """Return an attribute as a double column, null where it is neither a number nor numeric text such as "90.0"."""
+    return _named(F.coalesce(sent_number(name), numeric_text(F.col("strings")[name])), name)
+
+
+def sent_number(name: str | Column) -> Column:
+    """Return an attribute as a double column, null unless it was published as a number, as filters require."""
+    return F.coalesce(F.col("numbers")[name], F.col("integers")[name].cast("double"))
+
+
+def numeric_text(value: Column) -> Column:
+    """Convert a string column to doubles, null where it is no numeric text, or is an identifier such as "0042"."""
+    # Spaces, signs and digits sort before ":", so most text fails early.
+    return F.when((value < ":") & value.rlike(DECIMAL) & ~value.rlike(IDENTIFIER), value.cast("double"))
+
+
+def has(name: str | Column) -> Column:
+    """Return whether an attribute is a number or text."""
+    return any_of([F.col(one)[name].isNotNull() for one in ("numbers", "integers", "strings")])
 
 
 def text(name: str | Column) -> Column:
@@ -46,6 +64,15 @@ def joined(conditions: Sequence[Column], join: Callable[[Column, Column], Column
     """Combine columns as a balanced tree, because a long chain exceeds the nesting limit of Spark Connect."""
     half = len(conditions) // 2
     return join(joined(conditions[:half], join), joined(conditions[half:], join)) if half else conditions[0]
+
+
+def let(value: Column, use: Callable[[Column], Column]) -> Column:
+    """Return `use(value)`, evaluating `value` only once. Spark would copy its expression for each use.
+
+    Spark interprets both expressions instead of generating code for them. Use this for long and rare cases, whose code
+    would exceed Java's 64 KB per method.
+    """
+    return F.transform_values(F.create_map(F.lit(0), value), lambda _, bound: use(bound))[0]
 
 
 def literal(value: str) -> str:

@@ -1,6 +1,6 @@
 """Finds the kind of message and the device for each row of the log, like `cluster/payloads/device_messages.py`.
 
-The column `strings` must still have the attribute CONTENT, the encoded MQTT message (`cluster/wire/content.py`).
+The column `strings` must have the attribute CONTENT, the encoded MQTT message (`cluster/wire/content.py`), or its mark.
 """
 
 from collections.abc import Sequence
@@ -9,8 +9,8 @@ from pyspark.sql import Column
 from pyspark.sql import functions as F
 
 from cluster.payloads.device_messages import FALLBACKS, READING, SPARKPLUG_TYPE
-from cluster.spark.attributes import text
-from cluster.wire.content import ABOUT_HEADS, CONTENT
+from cluster.spark.attributes import let, text
+from cluster.wire.content import ABOUT_HEADS, CONTENT, UNSTORED
 
 
 def message_kind() -> Column:
@@ -27,16 +27,37 @@ def name_part(name: str) -> Column:
     return F.coalesce(F.when(attribute != "", attribute), _about(f"names['{name}']"), attribute)
 
 
-def device_name(keys: Sequence[str]) -> Column:
-    """Return the name of a row's device, or null."""
-    *parts, last, device, topic = (F.when(one != "", one) for one in map(name_part, (*keys, *FALLBACKS)))
-    sparkplug_name = F.when(topic.rlike(SPARKPLUG_TYPE), F.regexp_replace(topic, SPARKPLUG_TYPE, "$1"))
-    last = F.coalesce(last, sparkplug_name, device, topic)
+def device_name(keys: Sequence[str], *, fallback: bool = True) -> Column:
+    """Return the name of a row's device, or null. With `fallback`, FALLBACKS replace a missing last key."""
+    *parts, last = map(_nonempty_part, keys)
+    if fallback:
+        device, topic = map(_nonempty_part, FALLBACKS)
+        last = F.coalesce(last, let(topic, lambda bound: F.coalesce(_sparkplug_name(bound), device, bound)))
     return F.nullif(F.concat_ws(", ", *parts, last), F.lit("")) if parts else last
+
+
+def _nonempty_part(name: str) -> Column:
+    def nonempty(value: Column) -> Column:
+        return F.when(value != "", value)
+
+    return F.coalesce(nonempty(F.col("strings")[name]), let(name_part(name), nonempty))
+
+
+def _sparkplug_name(topic: Column) -> Column:
+    return F.when(topic.rlike(SPARKPLUG_TYPE), F.regexp_replace(topic, SPARKPLUG_TYPE, "$1"))
+
+
+def mark() -> Column:
+    """Return a row's content reduced to its mark, like `cluster.wire.content.mark_text`, or null if it has none."""
+    return F.concat(F.lit(UNSTORED + ABOUT_HEADS[0]), _json("$.about"), F.lit("}\n"))
 
 
 def _about(path: str) -> Column:
     """Return a field of `about`, the JSON object with which the broker marks a message's content, or null."""
+    return _json(f"$.about.{path}")
+
+
+def _json(path: str) -> Column:
     content = F.col("strings")[CONTENT]
     is_marked = F.substring(content, 2, len(ABOUT_HEADS[0])).isin(*ABOUT_HEADS)
-    return F.when(is_marked, F.get_json_object(F.regexp_extract(content, r"\{[^\n]*", 0), f"$.about.{path}"))
+    return F.when(is_marked, F.get_json_object(F.regexp_extract(content, r"\{[^\n]*", 0), path))

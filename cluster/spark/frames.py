@@ -20,6 +20,7 @@ from cluster.language.replay_clauses import Moment, moment_text
 from cluster.output.disk import LocalDisk
 from cluster.output.reader import Log
 from cluster.spark.columns import PAYLOAD, spark_schema
+from cluster.spark.devices import mark
 from cluster.spark.filters import filter_column
 from cluster.spark.opening import check_lost, in_period, open_sealed
 from cluster.spark.options import Options, read_options
@@ -106,7 +107,8 @@ def _strings_without_payload() -> Column:
     """The Spark version of `cluster.output.payloads.without_payloads`."""
     strings = F.col("strings")
     others = F.map_filter(strings, lambda name, _: name != CONTENT)
-    return F.when(~strings[CONTENT].startswith(PER_SEPARATOR), others).otherwise(strings)
+    marked = F.when(mark().isNotNull(), F.map_concat(F.create_map(F.lit(CONTENT), mark()), others))
+    return marked.when(~strings[CONTENT].startswith(PER_SEPARATOR), others).otherwise(strings)
 
 
 def _payload() -> Column:

@@ -17,7 +17,7 @@ from cluster.language.evaluate import is_inside
 from cluster.language.geo import EARTH_RADIUS_METRES
 from cluster.language.polygon import RELATIVE_ERROR, UNDERFLOW, area_of, read_wkt
 from cluster.language.tree import GeoPredicate, NearPoint, WithinBox
-from cluster.spark.attributes import number
+from cluster.spark.attributes import sent_number
 
 _CIRCLE_ERROR = 1e-13
 """An upper bound on the relative error of the haversine, which is a few times 2**-53."""
@@ -27,7 +27,7 @@ _X1, _Y1, _X2, _Y2 = range(4)  # the elements of an edge: x is the longitude, an
 
 def inside(predicate: GeoPredicate, rows: DataFrame) -> Column:
     """Return whether a row's position is in the box, circle or polygon, or null if a coordinate is not a number."""
-    y, x = number(F.lit(predicate.latitude)), number(F.lit(predicate.longitude))
+    y, x = sent_number(predicate.latitude), sent_number(predicate.longitude)
     is_valid = _is_place(y, x)
     if isinstance(predicate, WithinBox):
         contains = _in_box(predicate, y, x)
@@ -45,7 +45,7 @@ def inside(predicate: GeoPredicate, rows: DataFrame) -> Column:
 
 def position(latitude: str, longitude: str) -> tuple[Column, Column]:
     """Return two attributes as the columns `lat` and `lon`. Both are null if the reading has no position."""
-    y, x = number(F.lit(latitude)), number(F.lit(longitude))
+    y, x = sent_number(latitude), sent_number(longitude)
     return F.when(_is_position(y, x), y).alias("lat"), F.when(_is_position(y, x), x).alias("lon")
 
 

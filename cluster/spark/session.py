@@ -5,6 +5,7 @@ module starts the JVM, it also departs from Spark's defaults in that:
 
 * the web UI is off, the driver has 1 GiB of memory (half of that if less than 1.5 GiB is usable), and
   only errors are logged;
+* generated methods are short enough for the JVM to compile them;
 * with a master on this machine, all sockets listen on loopback only, and there are two shuffle partitions per core,
   because 200 tasks are pure overhead for small inputs;
 * local Python workers use this interpreter and this copy of the `cluster` package.
@@ -51,6 +52,8 @@ SETTINGS_FOR_FEW = {
     "spark.sql.adaptive.enabled": "false",
 }
 """Spark settings for batch queries below FEW_ROWS rows, where code generation takes longer than it saves."""
+SETTINGS_FOR_MANY = {JAVA_OPTIONS: "-XX:+UseParallelGC"}
+"""Spark settings for the other queries of `kittiwake analyse`, which need throughput and not short pauses."""
 
 _registered: WeakSet[SparkSession] = WeakSet()
 _with_package: WeakSet[SparkSession] = WeakSet()
@@ -212,6 +215,7 @@ def _is_on_this_machine(master: str) -> bool:
 def _defaults(master: str) -> dict[str, str]:
     settings = QUERY_SETTINGS | {
         "spark.driver.memory": "1g" if usable_memory()[0] >= 3 << 29 else "512m",  # the threshold is 1.5 GiB
+        "spark.sql.codegen.hugeMethodLimit": "8000",  # the JVM only interprets a generated method that is longer
         "spark.ui.enabled": "false",
         "spark.ui.showConsoleProgress": "false",
         "spark.sql.execution.arrow.pyspark.enabled": "true",

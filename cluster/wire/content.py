@@ -16,6 +16,7 @@ the output marks a publication that has a topic, but never had a payload. A row 
 always one that cannot be given back, whichever release has written it.
 """
 
+import sys
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from typing import Annotated, Any
@@ -140,6 +141,11 @@ def about_of(attributes: Mapping[str, Any]) -> About | None:
         return None
     content = take_content({**attributes, CONTENT: f"0{text[1:]}"})  # the QoS may be "-"
     return content.about if content else None
+
+
+def mark_text(about: About | None) -> str:
+    """Return what the matched output keeps of a marked content if it does not keep the payload."""
+    return UNSTORED + content_attributes(Content(about=about), sys.maxsize)[CONTENT][1:]
 
 
 def payload_fields(payload: bytes | None) -> dict[str, str]:

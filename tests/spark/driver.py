@@ -11,7 +11,7 @@ from pyspark.sql import SparkSession
 
 from cluster.config.pipeline import PipelineSettings, TableSettings
 from cluster.output.reader import open_log
-from cluster.spark import read, read_table, session
+from cluster.spark import read, read_table, readings, session
 
 FILTER = (
     "(no2 > 40 or counter in (9007199254740993, 0.0)) and station like '%e%_o' and near(lat, lon, 40.4, -3.7, 9000)"
@@ -32,6 +32,7 @@ def main(log: str, lake: str) -> dict[str, Any]:
     spark = session("driver")
     found: dict[str, Any] = {"version": spark.version, "master": spark.conf.get("spark.master")}
     found["sequences"] = sorted(row.sequence for row in read(spark, log, filter=FILTER).collect())
+    found["readings"] = readings(read(spark, log), timezone="Europe/Madrid").where("quantity = 'no2'").count()
     load(spark, log, lake)
     found["rows"] = read_table(spark, f"{lake}/air").count()
     spark.stop()

@@ -4,9 +4,9 @@ from pathlib import Path
 from zoneinfo import ZoneInfo
 
 from cluster.readings.limits import Limit, Limits
+from cluster.readings.reading import ReadingColumns
 from cluster.spark.jobs import running
 from cluster.spark.jobs.options import JobOptions
-from cluster.spark.jobs.readings import ReadingColumns
 from tests.spark import made
 
 MADRID = ZoneInfo("Europe/Madrid")

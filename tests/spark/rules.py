@@ -29,7 +29,7 @@ from cluster.readings.limits import Limit, Limits
 from cluster.readings.reading import ReadingColumns
 from cluster.spark import read, session
 from cluster.spark.jobs import exceedances, topk
-from cluster.spark.jobs.readings import COLUMNS, readings
+from cluster.spark.jobs.readings import COLUMNS, station_readings
 from tests.support.brokers.shells import PATIENT, Sockets
 from tests.support.waiting import deadline
 
@@ -185,7 +185,7 @@ def results_of_rules(told):
 
 def results_of_spark(spark, path, midnights, limit):
     """Return the same as `results_of_rules`, from the matched output."""
-    found = readings(read(spark, str(path), columns=list(COLUMNS)), ReadingColumns())
+    found = station_readings(read(spark, str(path), columns=list(COLUMNS)), ReadingColumns())
     found = found.where(F.col("station") != LAST).cache()
     no2 = found.where("quantity = 'no2'")
     reading = ("station", F.unix_seconds("time"), "value")

@@ -11,10 +11,11 @@ from pyspark.sql import functions as F
 
 from cluster.payloads.reading_time import reading_time_s
 from cluster.readings.limits import Limit, Limits
+from cluster.readings.reading import ReadingColumns
 from cluster.spark import number, text
 from cluster.spark.jobs import exceedances, running, series, tables
 from cluster.spark.jobs.options import JobOptions
-from cluster.spark.jobs.readings import ReadingColumns, Times, readings
+from cluster.spark.jobs.readings import Times, station_readings
 from tests.spark import made
 from tests.spark.support import ACCEPTED_S, plain, write
 
@@ -59,19 +60,19 @@ def test_zone_names_and_the_publishers_clock_count_only_on_request(spark: SparkS
     log = plain(write(tmp_path, [{"no2": 1.0, "time": time} for time in times])).read(spark, series.COLUMNS)
     log = log.withColumn("time_published", F.timestamp_seconds(F.lit(NOON + 7)))
     for is_on, right in ((False, [ACCEPTED_S] * 4), (True, [NOON, NOON, NOON + 7, NOON + 7])):
-        found = readings(log, ReadingColumns(zone_names=is_on, time_published=is_on))
+        found = station_readings(log, ReadingColumns(zone_names=is_on, time_published=is_on))
         assert [one for _, one in sorted(found.select("offset", F.unix_seconds("time")).collect())] == right
 
 
 def test_times_as_stations_write_them(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = plain(write(tmp_path, [{"no2": 1.0, "time": time} for time, _ in TIMES])).read(spark)
     columns = ReadingColumns()
-    rows = readings(log, columns).select("offset", F.unix_micros("time")).collect()
+    rows = station_readings(log, columns).select("offset", F.unix_micros("time")).collect()
     assert {offset: us / 1e6 for offset, us in map(tuple, rows)} == {
         place: right for place, (_, right) in enumerate(TIMES)
     }
     counted = running.count_times(log, columns)
-    assert counted == Times(publications=len(TIMES), without=1, unread=4, ahead=2)
+    assert counted == Times(publications=len(TIMES), without=1, unread=4, ahead=2, unnamed=len(TIMES))
     assert [reading_time_s({"time": time}, ACCEPTED_S) for time, _ in TIMES] == [right for _, right in TIMES]
     said: list[str] = []
     monkeypatch.setattr(series, "batch", lambda log, options: [])
@@ -80,6 +81,7 @@ def test_times_as_stations_write_them(spark: SparkSession, tmp_path: Path, monke
         "4 of 28 publications have a `time` that is not a valid time; the acceptance time is used instead",
         "2 of 28 publications have a `time` more than 3,600 s after they were accepted; "
         "the acceptance time is used instead",
+        "28 of 28 publications have no `station`, so they count as one station; name the attribute with --station",
     ]
 
 
@@ -95,7 +97,7 @@ def test_spark_and_the_broker_accept_the_same_text(spark: SparkSession, tmp_path
         "1772366400.5",
     ]
     log = plain(write(tmp_path, [{"no2": 1.0, "time": one} for one in texts])).read(spark)
-    rows = readings(log, ReadingColumns()).select("offset", F.unix_micros("time")).collect()
+    rows = station_readings(log, ReadingColumns()).select("offset", F.unix_micros("time")).collect()
     found = {texts[offset]: us for offset, us in map(tuple, rows)}
     assert found == {one: round(reading_time_s({"time": one}, ACCEPTED_S) * 1e6) for one in texts}
     assert (found["2026/3/1 9:05 UTC"], found["2026-03-01T12 CET"]) == ((NOON - 10_500) * 10**6, made.ACCEPTED_US)

@@ -64,6 +64,7 @@ def check_driver(spark: Installation, command: list, master: str, folder: Path, 
     found = json.loads(next(line for line in printed.splitlines() if line.startswith('{"version"')))
     assert found["master"] == master
     assert found["sequences"] == MATCHING != []
+    assert found["readings"] == len(ROWS)
     assert found["rows"] == sum(row.attributes["no2"] < 150 for row in ROWS)
     check_lake(folder / "lake")
     return found

@@ -8,7 +8,7 @@ from cluster.exit_point.matched import stored_attributes
 from cluster.payloads.device_messages import device_name, message_kind
 from cluster.readings.reading import ReadingColumns, readings_of
 from cluster.spark import devices
-from cluster.spark.jobs.readings import readings
+from cluster.spark.jobs.readings import station_readings
 from tests.spark.support import ACCEPTED_S, Lake, plain, write
 from tests.support.inputs.device_messages import KEYS, examples, published
 from tests.support.inputs.publications import ARCHIVED_1980_TIMES, UNSET_GPS_TIMES
@@ -39,7 +39,7 @@ def test_unset_clocks_and_a_quantity_that_names_nothing(spark, tmp_path):
     expected = [*(("a", one) for one in times.values()), ("a", ACCEPTED_S), ("b", ACCEPTED_S)]
     columns = ReadingColumns()
     assert [(one.quantity, one.time_s) for each in given for one in readings_of(each, columns, ACCEPTED_S)] == expected
-    found = readings(plain(write(tmp_path, given)).read(spark), columns).orderBy("offset")
+    found = station_readings(plain(write(tmp_path, given)).read(spark), columns).orderBy("offset")
     assert list(map(tuple, found.select("quantity", F.unix_micros("time") / 1e6).collect())) == expected
 
 

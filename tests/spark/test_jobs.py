@@ -1,6 +1,7 @@
 """Compares each Spark job with plain Python, and streaming with batch runs. Replayed batches must be idempotent."""
 
 from collections import Counter, defaultdict
+from dataclasses import replace
 from datetime import UTC, date, datetime, timedelta
 from itertools import combinations, groupby
 from pathlib import Path
@@ -12,9 +13,10 @@ from pyspark.sql import SparkSession
 
 from cluster.errors import SparkError
 from cluster.readings.limits import Limit
+from cluster.readings.reading import ReadingColumns
 from cluster.spark.jobs import delay, exceedances, interest, running, series, tables, topk
 from cluster.spark.jobs.options import JobOptions
-from cluster.spark.jobs.readings import ReadingColumns, readings
+from cluster.spark.jobs.readings import station_readings
 from tests.spark import made
 from tests.spark.jobs_support import CITY, LIMITS, MADRID, OPTIONS, ROWS, plain
 from tests.spark.query import forget_last_batch
@@ -82,7 +84,7 @@ def test_what_is_a_reading(spark: SparkSession, tmp_path: Path) -> None:
     accepted = made.ACCEPTED_US
     whole = [made.Row(0, 1, "p", 1, place, None, accepted, accepted, each, [], []) for place, each in enumerate(given)]
     made.write(tmp_path, whole, slots=1)
-    found = readings(plain(tmp_path).read(spark), ReadingColumns())
+    found = station_readings(plain(tmp_path).read(spark), ReadingColumns())
     rows = sorted(tuple(row) for row in found.select("offset", "station", "quantity", "value", "lat", "lon").collect())
     assert rows == [
         (0, "roof", "no2", 45.5, 40.0, -3.5),
@@ -357,6 +359,20 @@ def test_topk_takes_a_late_reading_and_minds_no_batch_twice(spark: SparkSession,
     made.write(out, [ROWS[late]], slots=1)
     forget_last_batch(folder / "_checkpoints" / "topk")
     follow(spark, "topk", out, folder)
+    names = ("quantity", "start", "rank", "value", "station", "time")
+    assert [tuple(row[name] for name in names) for row in table(folder, topk.TOP)] == top_plainly()
+
+
+@pytest.mark.slow
+def test_streams_count_a_reading_that_is_sent_again_once(spark: SparkSession, done: Path, tmp_path: Path) -> None:
+    out, folder = tmp_path / "out", tmp_path / "results"
+    estimates = [made.row(replace(one, value=one.value - 1), -1) for one in CITY]
+    for sent in (estimates, ROWS, ROWS[-50:] * 2):
+        made.write(out, sent, slots=1)
+        for name in ("exceedances", "topk"):
+            follow(spark, name, out, folder, msgspec.structs.replace(OPTIONS, watermark_s=100 * made.HOUR))
+    hourly_rows = [row for row in table(done, exceedances.EXCEEDANCES) if row["limit"] == "NO2 hour"]
+    assert table(folder, exceedances.EXCEEDANCES) == hourly_rows
     names = ("quantity", "start", "rank", "value", "station", "time")
     assert [tuple(row[name] for name in names) for row in table(folder, topk.TOP)] == top_plainly()
 

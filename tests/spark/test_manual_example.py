@@ -1,61 +1,99 @@
-"""Runs the manual's Spark example unchanged."""
+"""Runs the manual's Spark examples unchanged."""
 
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
+import pyarrow as pa
 import pytest
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
-from cluster.readings.generator import CityGenerator
+from bench.spark import meters
+from cluster.config.pipeline import TableSettings
+from cluster.output.disk import LocalDisk
+from cluster.output.identity import ensure_id
 from tests.spark.query import CAME_TOO_LATE
+from tests.spark.support import Lake
 from tests.support import manual
 from tests.support.output.rows import append, make_row
 
+PAGE = "how-to/analyse-with-spark.md"
 HOUR_US = 3_600_000_000
 START_US = 1_735_689_600_000_000  # 2025-01-01
 
 
 @pytest.fixture
 def _closing_batch(spark: SparkSession) -> Iterator[None]:
-    """Restore Spark's default, with which the example's last batch writes the closed windows."""
+    """Restore Spark's defaults, with which the example's last batch writes the closed windows."""
+    spark.conf.unset("spark.sql.streaming.statefulOperator.allowMultiple")  # the tests of `exceedances` set it
     spark.conf.set("spark.sql.streaming.noDataMicroBatches.enabled", "true")
     yield
     spark.conf.set("spark.sql.streaming.noDataMicroBatches.enabled", "false")
 
 
-@pytest.mark.usefixtures("_closing_batch")
-def test_the_example(spark: SparkSession, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    (program,) = manual.blocks(manual.marked("how-to/analyse-with-spark.md", "spark"), "python")
-    assert len([line for line in program.splitlines() if line and not line.startswith("#")]) <= 20
-    rows = [
-        make_row(number, reading, time_us=START_US + number * HOUR_US // 100)
-        for number, reading in enumerate(CityGenerator(600, seed=3))
-    ]
-    append(tmp_path / "out", 0, rows[::2])
-    append(tmp_path / "out", 1, rows[1::2])
-    for name in ("out/", "state/", "hours/"):  # the JVM resolves relative paths from its own directory
+def run(program: str, places: dict[str, object]) -> dict[str, Any]:
+    """Run an example with absolute paths, because the JVM has its own working directory. Return its variables."""
+    for name, place in places.items():
         assert f'"{name}"' in program
-        program = program.replace(f'"{name}"', repr(str(tmp_path / name)))
+        program = program.replace(f'"{name}"', repr(str(place)))
     while True:
         try:
-            exec(compile(program, "example", "exec"), {})
-            break
+            exec(compile(program, "example", "exec"), names := {})
+            return names
         except PySparkException as error:
             if CAME_TOO_LATE not in str(error):
                 raise
-    said = capsys.readouterr().out
-    high = [row for row in rows if row.attributes["station_type"] == "UT" and _no2(row.attributes.get("no2")) > 15]
-    stations = {str(row.attributes["station"]) for row in high}
-    assert stations
-    for station in stations:
-        count = sum(row.attributes["station"] == station for row in high)
-        assert re.search(rf"\|\s*{re.escape(station)}\|\s*{count}\|", said)
-    hours = spark.read.parquet(str(tmp_path / "hours")).collect()
-    # The last hour is not over: the watermark has not passed its end.
-    assert sum(row["count"] for row in hours) == 500
 
 
-def _no2(value: object) -> float:
-    return value if isinstance(value, float) else float("-inf")
+@pytest.mark.usefixtures("_closing_batch")
+def test_the_example(spark: SparkSession, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (program,) = manual.blocks(manual.marked(PAGE, "spark"), "python")
+    assert len([line for line in program.splitlines() if line and not line.startswith("#")]) <= 20
+    sent = [
+        {"station": station, "station_type": kind, "time": (START_US + half * HOUR_US // 2) // 10**6, "no2": half}
+        for half in range(12)
+        for station, kind in (("Aguirre", "UT"), ("Retiro", "UF"))
+    ]
+    sent.append(sent[0] | {"no2": "21"})
+    rows = [make_row(number, one, time_us=START_US + 30 * HOUR_US + number) for number, one in enumerate(sent)]
+    append(tmp_path / "out", 0, rows[::2])
+    append(tmp_path / "out", 1, rows[1::2])
+    run(program, {name: tmp_path / name for name in ("out/", "state/", "hours/")})
+    assert re.findall(r"\|\s*(\w+)\|2025-01-01\|\s*(\d+)\|\s*(\S+)\|", capsys.readouterr().out) == [
+        ("Aguirre", "12", "21.0")
+    ]
+    hours = spark.read.parquet(str(tmp_path / "hours")).orderBy("device", "window").collect()
+    # The last reading is of 05:30, so the watermark has closed the hours up to 03:00.
+    assert [row["mean"] for row in hours] == [11.0, 2.5, 4.5, 0.5, 2.5, 4.5]
+
+
+@pytest.mark.slow
+def test_the_billing_examples(spark: SparkSession, tmp_path: Path) -> None:
+    midnight_s = START_US // 10**6 + 297 * 86_400 - 7200  # 25 October in Madrid; the next day has 25 hours
+    hours = range(1, 97 + 1)
+    counters = {
+        "good": {hour: 100 + hour for hour in hours},
+        "offline": {hour: 100 + hour for hour in hours if not 12 < hour < 80},
+        "replaced": {hour: 100 + hour if hour < 30 else hour - 30 for hour in hours},
+        "stray": {hour: 0 if hour == 30 else 100 + hour for hour in hours},
+    }
+    sent = [
+        {"meter": meter, "time": midnight_s + hour * 3600, "kwh": kwh}
+        for meter, counter in counters.items()
+        for hour, kwh in counter.items()
+    ]
+    lake = Lake(spark, tmp_path)
+    meters.append(lake.log, pa.Table.from_pylist(sent))
+    ensure_id(LocalDisk(lake.log))
+    lake.start(meters=TableSettings(key="meter", every=("1d",), timezone="Europe/Madrid", stamps="end"))
+    lake.run()
+    program = "\n".join(manual.blocks(manual.marked(PAGE, "billing"), "python"))
+    names = run(program, {"out/": lake.log, "lake/meters_1d": f"{lake.to}/meters_1d"})
+    bills = {row.key: row for row in names["bills"].collect()}
+    assert {meter: row.is_held for meter, row in bills.items()} == {meter: meter != "good" for meter in counters}
+    assert (bills["good"].month, bills["good"].kwh) == ("2025-10", 96)
+    for meter in ("good", "offline"):
+        days = names["spread"].where(f"device = '{meter}'").orderBy("day").collect()
+        assert [(row.day.day, round(row.kwh, 9)) for row in days] == [(25, 23), (26, 25), (27, 24), (28, 24)]

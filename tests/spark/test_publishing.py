@@ -15,9 +15,9 @@ from cluster.client.address import parse_url
 from cluster.errors import ConnectionLostError
 from cluster.output.reader import open_log
 from cluster.output.rows import attributes_of
+from cluster.readings.reading import ReadingColumns
 from cluster.spark import follow, number, read, text
-from cluster.spark.jobs.readings import ReadingColumns
-from cluster.spark.jobs.readings import readings as readings_in
+from cluster.spark.jobs.readings import station_readings
 from cluster.spark.publishing import publish_rows
 from cluster.spark.writer import BatchWriter, TaskRows
 from tests.spark.query import finish, forget_last_batch
@@ -66,7 +66,7 @@ def test_a_batch_that_a_crash_interrupted_is_completed(spark: SparkSession, tmp_
     same = {"start": start.timestamp(), "day": "2026-01-01", "kittiwake.result": "air_1h"}
     assert published(tmp_path, again) == [{"mean": one, **same} for one in (1.0, 2.0, None, 1.0)]
     assert len(instances(tmp_path)) == 1
-    assert readings_in(read(spark, str(tmp_path / "output"), native=True), ReadingColumns()).count() == 0
+    assert station_readings(read(spark, str(tmp_path / "output"), native=True), ReadingColumns()).count() == 0
 
 
 @conversation

@@ -10,8 +10,9 @@ from pyspark.sql import functions as F
 from actors.services.web.output import attributes_in, microseconds_in
 from cluster.output.reader import open_log
 from cluster.payloads.reading_time import reading_time_s
+from cluster.readings.reading import ReadingColumns
 from cluster.spark import number, read, text
-from cluster.spark.jobs.readings import ReadingColumns, readings
+from cluster.spark.jobs.readings import station_readings
 from tests.spark.support import ACCEPTED_S, plain, write
 from tests.support.brokers.ways_in import SECTIONS, WAYS, first_accepted, send_by_every_way, stream_of
 from tests.support.inputs.publications import CASES, NOW
@@ -30,11 +31,11 @@ def test_every_way_in_gives_the_same_readings(spark: SparkSession, tmp_path: Pat
     for table in map(log.read, log.segments()):
         for one, accepted_us in zip(attributes_in(table), microseconds_in(table, "time_accepted"), strict=True):
             accepted[one["way"], one["n"]] = first_accepted(one, accepted_us / 1e6)
-    columns = ReadingColumns(station="truck")
-    found = readings(plain(tmp_path / "city" / "output").read(spark), columns, way=text("way"), n=number("n"))
+    columns = ReadingColumns(groups=("way",), station="truck")  # or each way would replace the readings of another
+    found = station_readings(plain(tmp_path / "city" / "output").read(spark), columns, way=text("way"), n=number("n"))
     rows = found.where("quantity = 'temp'").select("way", "n", "station", "value", F.unix_micros("time")).collect()
     assert sorted(map(tuple, rows)) == sorted(
-        (way, one["n"], one["truck"], one["temp"], round(one.get("time", accepted[way, one["n"]]) * 1e6))
+        (way, one["n"], f"{way}, {one['truck']}", one["temp"], round(one.get("time", accepted[way, one["n"]]) * 1e6))
         for way in WAYS
         for one in sent
     )
@@ -50,7 +51,9 @@ def test_the_time_of_a_forwarded_reading(spark: SparkSession, tmp_path: Path) ->
         return value - NOW + ACCEPTED_S if type(value) in (int, float) and value > NOW / 2 else value
 
     given = [{name: moved(value) for name, value in one.items()} | {"temp": 1.0} for one, _ in CASES]
-    rows = readings(plain(write(tmp_path, given)).read(spark), ReadingColumns()).select("offset", F.unix_micros("time"))
+    rows = station_readings(plain(write(tmp_path, given)).read(spark), ReadingColumns()).select(
+        "offset", F.unix_micros("time")
+    )
     assert sorted(map(tuple, rows.collect())) == [
         (place, round(reading_time_s(one, ACCEPTED_S) * 1e6)) for place, one in enumerate(given)
     ]

@@ -459,11 +459,11 @@ def spark_session(app: str, memory: str, rows: int | None = None) -> Iterator[Sp
     from py4j.protocol import Py4JError
 
     from cluster.spark import session
-    from cluster.spark.session import FEW_ROWS, SETTINGS_FOR_FEW
+    from cluster.spark.session import FEW_ROWS, SETTINGS_FOR_FEW, SETTINGS_FOR_MANY
 
-    few = SETTINGS_FOR_FEW if rows is not None and rows < FEW_ROWS else {}
+    settings = SETTINGS_FOR_FEW if rows is not None and rows < FEW_ROWS else SETTINGS_FOR_MANY
     with _handlers_kept():
-        spark = session(app, **{"spark.driver.memory": memory, **few})
+        spark = session(app, **{"spark.driver.memory": memory, **settings})
     try:
         yield spark
     finally:

@@ -14,7 +14,8 @@ from cluster.helpers.text_files import EncodingError, decode_text
 from cluster.messages.documents import OperationStatus
 
 if TYPE_CHECKING:
-    from cluster.spark.jobs.readings import ReadingColumns
+    from cluster.config import Config
+    from cluster.readings.reading import ReadingColumns
     from cluster.spark.jobs.running import Input
 
 
@@ -69,30 +70,35 @@ follow_options = options(
 )
 
 reading_options = options(
-    click.option("--timezone", default="UTC", show_default=True, metavar="ZONE", help="Time zone for days and hours."),
+    click.option(
+        "--timezone",
+        metavar="ZONE",
+        help="Time zone for days, hours and times without a zone. Default: the cluster's, or UTC.",
+    ),
     click.option(
         "--stamps",
         type=click.Choice(["end", "start"]),
-        default="end",
-        show_default=True,
-        help="Whether a reading's time marks the start or the end of its measuring interval.",
+        help="Whether a reading's time marks the start or the end of its measuring interval. "
+        "Default: the cluster's, or end.",
     ),
     click.option(
-        "--station", default="station", show_default=True, metavar="NAME", help="The attribute that names the station."
+        "--station",
+        "keys",
+        multiple=True,
+        metavar="NAME",
+        help="The attribute that names the station. Repeat it for several. Default: device_key, or station.",
     ),
     click.option(
         "--quantity",
-        default="quantity",
-        show_default=True,
         metavar="NAME",
-        help="The attribute that names the measured quantity. If it is missing, each numeric attribute is a reading.",
+        help="The attribute that names the measured quantity. If it is missing, each numeric attribute is a reading. "
+        "Default: the cluster's, or quantity.",
     ),
     click.option(
         "--time",
-        default="time",
-        show_default=True,
         metavar="NAME",
-        help="The attribute with a reading's time: seconds or milliseconds since 1970, or as 2026-03-01T12:00:00Z.",
+        help="The attribute with a reading's time: seconds or milliseconds since 1970, or as 2026-03-01T12:00:00Z. "
+        "Default: the cluster's, or time.",
     ),
     click.option("--time-published", is_flag=True, help="Date a reading without a time by its publisher's clock."),
     click.option("--zone-names", is_flag=True, help="Accept a time that ends with a zone's name, such as CET."),
@@ -145,21 +151,35 @@ def _locate(place: str | None, config_path: str | None, kind: str) -> str:
     return place if place is not None and kind != "kittiwake" else output_location(config)
 
 
-def noun_of(place: str | None, config_path: str | None) -> tuple[str, str]:
-    """Return the map's word for a station, in the singular and the plural. A folder alone selects no cluster."""
+def _config_of(place: str | None, config_path: str | None) -> Config:
+    """Return the configuration of the selected cluster. A folder alone selects none, and gives the defaults."""
     from actors.tools.commands.output import config_for
+    from cluster.config import Config
 
-    nouns = {} if place is not None and config_path is None else config_for(place, config_path).web.noun
+    return Config() if place is not None and config_path is None else config_for(place, config_path)
+
+
+def noun_of(place: str | None, config_path: str | None) -> tuple[str, str]:
+    """Return the map's word for a station, in the singular and the plural."""
+    nouns = _config_of(place, config_path).web.noun
     one, many = nouns.get("en") or next(iter(nouns.values()), ["station", "stations"])
     return one, many
 
 
 def columns_of(given: dict[str, Any]) -> ReadingColumns:
-    """Remove the attribute-name and time options from `given` and return them as ReadingColumns."""
-    from cluster.spark.jobs.readings import ReadingColumns
+    """Remove the options of `reading_options` from `given`, and apply them to the cluster's conventions."""
+    from msgspec.structs import replace
 
-    names = ("timezone", "stamps", "station", "quantity", "time", "ahead_s", "time_published", "zone_names")
-    return ReadingColumns(**{name: given.pop(name) for name in names if name in given})
+    from cluster.readings.reading import ReadingColumns
+    from cluster.spark.jobs.options import configured_columns
+
+    if "keys" not in given:  # the job does not look at readings
+        return ReadingColumns()
+    names = ("timezone", "stamps", "quantity", "time", "ahead_s", "time_published", "zone_names")
+    chosen = {name: value for name in names if (value := given.pop(name))}
+    if keys := given.pop("keys"):
+        chosen |= {"groups": keys[:-1], "station": keys[-1]}
+    return replace(configured_columns(_config_of(given["source"], given["config_path"])), **chosen)
 
 
 def subscriptions_in(file: IO[bytes]) -> int:

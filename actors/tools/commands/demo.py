@@ -109,8 +109,8 @@ def write_report(folder: Path, data: str | None, operations: list[OperationStatu
     from actors.tools.commands.analyse_options import named_operations
     from actors.tools.demo.proof import OUTPUT
     from cluster.config.limits import load_limits
+    from cluster.readings.reading import MADRID_COLUMNS, ReadingColumns
     from cluster.spark.jobs.options import JobOptions
-    from cluster.spark.jobs.readings import MADRID_COLUMNS, ReadingColumns
     from cluster.spark.jobs.running import Input
 
     columns = ReadingColumns() if data is None else MADRID_COLUMNS

@@ -14,6 +14,7 @@ from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from cluster.readings.limits import Averaging, Coverage
+from cluster.spark.readings import latest_values
 
 HOURS_A_DAY = 24  # except on daylight saving changes
 HOUR_S = 3_600
@@ -31,7 +32,12 @@ def hours_of(day: Column, timezone: str) -> Column:
 
 def hourly_means(readings: DataFrame) -> DataFrame:
     """Return station, quantity, start and mean for each hour with a reading. Works on streams too."""
-    hours = readings.groupBy(*PLACE, F.window("moment", "1 hour").alias("hour")).agg(F.avg("value").alias("mean"))
+    groups = readings.groupBy(*PLACE, F.window("moment", "1 hour").alias("hour"))
+    if readings.isStreaming:  # a stream still has the readings that later ones replace
+        total = F.aggregate("values", F.lit(0.0), lambda before, value: before + value)
+        hours = latest_values(groups).withColumn("mean", total / F.size("values"))
+    else:
+        hours = groups.agg(F.avg("value").alias("mean"))
     return hours.select(*PLACE, F.col("hour.start").alias("start"), "mean")
 
 

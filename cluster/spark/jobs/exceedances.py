@@ -25,11 +25,9 @@ from cluster.spark.jobs import excursions
 from cluster.spark.jobs.averages import hour_periods, hourly_means, periods
 from cluster.spark.jobs.closing import closing
 from cluster.spark.jobs.options import JobOptions
-from cluster.spark.jobs.readings import COLUMNS as READING_COLUMNS
+from cluster.spark.jobs.readings import COLUMNS as COLUMNS
 from cluster.spark.jobs.readings import followed
 from cluster.spark.jobs.tables import FinishedTable, Stream, Table, upsert
-
-COLUMNS = (*READING_COLUMNS, "flags")
 
 EXCEEDANCES = Table("exceedances", ("limit", "station", "start"), month_of="start")
 EPISODES = Table("exceedance_episodes", ("limit", "station", "start"))

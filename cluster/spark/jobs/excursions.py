@@ -13,9 +13,11 @@ from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
 from cluster.readings.limits import Limit, Limits
+from cluster.readings.reading import ReadingColumns
 from cluster.spark.attributes import text
-from cluster.spark.jobs.readings import ReadingColumns, readings
+from cluster.spark.jobs.readings import station_readings
 from cluster.spark.jobs.tables import Table
+from cluster.spark.readings import ORDER
 
 EXCURSIONS = Table("excursions", ("limit", "station", "start"))
 TIME_IN_RANGE = Table("time_in_range", ("limit", "station"))
@@ -31,7 +33,7 @@ def readings_with_limits(log: DataFrame, columns: ReadingColumns, limits: Limits
         for limit in reversed(family):  # so that the first limit whose group (`where`) matches wins
             name = F.when(_in_group(limit), limit.name).otherwise(name) if limit.where else F.lit(limit.name)
         names.append(name)
-    return readings(log, columns, applying=F.array_compact(F.array(*names).cast("array<string>")))
+    return station_readings(log, columns, applying=F.array_compact(F.array(*names).cast("array<string>")))
 
 
 def applies(limits: Limits) -> Column:
@@ -61,11 +63,8 @@ def compare(found: DataFrame, limits: Limits) -> DataFrame:
     own = [limit for limit in limits.limits if limit.averaging == "reading"]
     rows = [(one.name, one.quantity, *one.bounds, one.unit, float(one.gap_minutes)) for one in own]
     wanted = F.col("quantity").isin(sorted({limit.quantity for limit in own})) & F.col("station").isNotNull()
-    # Of readings with the same time only one counts, so that a redelivery changes nothing.
-    unique = found.where(wanted).groupBy("station", "quantity", "time")
-    last = unique.agg(*(F.max_by(name, F.struct("offset", "slot")).alias(name) for name in ("value", "applying")))
-    order = Window.partitionBy("station", "quantity").orderBy("time")
-    timed = last.withColumns({"next": F.lead("time").over(order), "ordinal": F.row_number().over(order)})
+    order = Window.partitionBy("station", "quantity").orderBy("time", *ORDER)
+    timed = found.where(wanted).withColumns({"next": F.lead("time").over(order), "ordinal": F.row_number().over(order)})
     limit_rows = F.broadcast(found.sparkSession.createDataFrame(rows, _LIMIT_COLUMNS))
     joined = timed.join(limit_rows, "quantity").where(applies(limits))
     gap = (F.unix_micros("next") - F.unix_micros("time")) / 60e6
@@ -79,7 +78,7 @@ def compare(found: DataFrame, limits: Limits) -> DataFrame:
             "end": F.when(holds, F.col("next")).otherwise(F.col("time")),
         }
     )
-    limit_order = Window.partitionBy("limit", "station").orderBy("time")
+    limit_order = Window.partitionBy("limit", "station").orderBy("ordinal")
     continues = (
         F.lag("holds").over(limit_order)
         & (F.lag("side").over(limit_order) == F.col("side"))
@@ -90,7 +89,7 @@ def compare(found: DataFrame, limits: Limits) -> DataFrame:
 
 def excursions(compared: DataFrame) -> DataFrame:
     """Return the periods out of range. `peak` is the reading furthest from the limit, and times are in UTC."""
-    order = Window.partitionBy("limit", "station").orderBy("time")
+    order = Window.partitionBy("limit", "station").orderBy("ordinal")
     outside = compared.where(F.col("side") != 0).withColumn("run", F.count_if("begins").over(order))
     runs = outside.groupBy("limit", "station", "run", "quantity", "low", "high", "unit").agg(
         F.min("time").alias("start"),

@@ -2,14 +2,17 @@
 
 import zoneinfo
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import asdict
 
+from cluster.config import Config
+from cluster.config.pipeline import TableSettings
 from cluster.errors import ConfigError
 from cluster.readings.limits import Limits
-from cluster.spark.jobs.readings import ReadingColumns
+from cluster.readings.reading import ReadingColumns
 
 Positive = Annotated[float, Meta(gt=0)]
 Count = Annotated[int, Meta(ge=1)]
@@ -52,6 +55,30 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
             # When daylight saving ends a local hour repeats, and a shorter watermark would drop the repetition.
             raise ConfigError(f"watermark: {self.watermark_s} s, with a time zone the minimum is 3600 s")
         return self
+
+
+def configured_columns(config: Config) -> ReadingColumns:
+    """Return a cluster's conventions for readings.
+
+    A setting that all tables of the pipeline have alike comes first, so that the jobs give the same numbers as their
+    aggregates. The others come from `device_key` and `web.readings`.
+    """
+    *groups, station = config.device_keys
+    settings: dict[str, Any] = asdict(config.web.readings) | {"groups": tuple(groups), "station": station}
+    tables = list(config.pipeline.tables.values()) if config.pipeline else []
+
+    def is_shared(name: str) -> bool:
+        values = [getattr(one, name) for one in tables]
+        return bool(values) and values[0] != getattr(TableSettings(), name) and values.count(values[0]) == len(values)
+
+    settings |= {
+        name: getattr(tables[0], name) for name in ("time", "timezone", "stamps", "fallback") if is_shared(name)
+    }
+    if is_shared("keys"):
+        settings |= {"groups": tables[0].keys[:-1], "station": tables[0].keys[-1]}
+    if is_shared("columns"):
+        settings["types"] = tuple(tables[0].columns.items())
+    return ReadingColumns(**settings)
 
 
 def folder_of(to: str | Path) -> Path:

@@ -3,8 +3,8 @@
 Windows use the readings' event time, with UTC hours and local days. The percentile is exact, with linear interpolation.
 Coverage is the fraction of the expected readings that are present, capped at 1.
 
-Only numbers are readings. The table `series_values` counts the other values, so that a sensor that starts to send
-"90.0" does not vanish unnoticed. The pipeline (`cluster/spark/pipeline/`) converts such text, and corrects late data.
+The table `series_values` counts the values that are no numbers, so that a sensor that starts to send "n/a" does not
+vanish unnoticed.
 """
 
 from pathlib import Path
@@ -12,16 +12,15 @@ from pathlib import Path
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
-from cluster.spark.attributes import flag, number
-from cluster.spark.filters import is_result
+from cluster.readings.reading import ReadingColumns
 from cluster.spark.jobs import tables
 from cluster.spark.jobs.averages import hours_of
 from cluster.spark.jobs.options import JobOptions
-from cluster.spark.jobs.readings import COLUMNS as READING_COLUMNS
-from cluster.spark.jobs.readings import MAPS, ReadingColumns, quantities, readings
+from cluster.spark.jobs.readings import COLUMNS as COLUMNS
+from cluster.spark.jobs.readings import station_readings
 from cluster.spark.jobs.tables import FinishedTable, Table
+from cluster.spark.readings import publications, values
 
-COLUMNS = (*READING_COLUMNS, "flags")
 HOUR_S = 3_600
 _MEASURES = ("mean", "max", "p95", "readings")
 HOURS = Table("series_hours", ("station", "quantity", "start"), month_of="start")
@@ -45,13 +44,10 @@ def daily(found: DataFrame, interval_s: float, timezone: str = "UTC") -> DataFra
     return days.select("station", "quantity", day, *_MEASURES, _coverage(length_s, interval_s))
 
 
-def values(log: DataFrame, columns: ReadingColumns) -> DataFrame:
-    """Return attribute, numbers, others: how often each possible quantity was a number, and text or a boolean."""
-    name = F.col("attribute")
-    names = F.explode(quantities(columns, (*MAPS, "flags"))).alias("attribute")
-    is_other = F.col("strings")[name].isNotNull() | flag(name).isNotNull()
-    found = log.where(~is_result()).select(*MAPS, "flags", names).where(~name.startswith("\0"))
-    return found.groupBy(name).agg(F.count(number(name)).alias("numbers"), F.count_if(is_other).alias("others"))
+def value_counts(log: DataFrame, columns: ReadingColumns) -> DataFrame:
+    """Return attribute, numbers, others: how often each possible quantity was a number, and other text or a boolean."""
+    by_name = values(publications(log, columns), columns, {}).groupBy(F.col("quantity").alias("attribute"))
+    return by_name.agg(F.count("value").alias("numbers"), F.count_if(F.isnull("value")).alias("others"))
 
 
 def left_out(folder: Path) -> list[str]:
@@ -59,18 +55,18 @@ def left_out(folder: Path) -> list[str]:
     counted = tables.read(folder, VALUES)
     return [
         f"{one['others']:,} of {one['numbers'] + one['others']:,} values of `{one['attribute']}` are not numbers and "
-        "are left out; `kittiwake pipeline` converts or keeps them"
+        "are left out; `kittiwake pipeline` keeps them"
         for one in ([] if counted is None else counted.to_pylist())
         if one["numbers"] and one["others"]
     ]
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    found = readings(log, options.columns).select("station", "quantity", "value", "moment", "local").cache()
+    found = station_readings(log, options.columns).select("station", "quantity", "value", "moment", "local").cache()
     return [
         FinishedTable(HOURS, hourly(found, options.interval_s)),
         FinishedTable(DAYS, daily(found, options.interval_s, options.columns.timezone)),
-        FinishedTable(VALUES, values(log, options.columns)),
+        FinishedTable(VALUES, value_counts(log, options.columns)),
     ]
 
 
@@ -78,9 +74,17 @@ def _aggregates() -> list[Column]:
     return [
         F.avg("value").alias("mean"),
         F.max("value").alias("max"),
-        F.percentile("value", 0.95).alias("p95"),
+        _percentile(F.sort_array(F.collect_list("value")), F.count("value"), 0.95).alias("p95"),
         F.count("value").alias("readings"),
     ]
+
+
+def _percentile(ordered: Column, count: Column, share: float) -> Column:
+    """Interpolate like Spark's `percentile`, which takes several times as long if there are many small groups."""
+    rank = share * (count - 1)
+    low, high = (F.get(ordered, one.cast("int")) for one in (F.floor(rank), F.ceil(rank)))
+    weight = rank - F.floor(rank)
+    return F.when(low == high, low).otherwise((1 - weight) * low + weight * high)
 
 
 def _coverage(width_s: Column, interval_s: float) -> Column:

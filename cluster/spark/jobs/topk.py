@@ -5,12 +5,15 @@ Windows start at multiples of the slide. Ties go to the more recent reading, as 
 offset.
 
 Readings are first reduced to the top k per slide. A stream merges each micro-batch with the stored table, so it needs
-no other state and no watermark. Readings are identified by slot and offset, so replaying a batch is harmless.
+no other state and no watermark. Readings are identified by slot and offset, so replaying a batch is harmless. A
+reading that is sent again replaces the stored one. If its value is lower, the reading that should move up is gone.
 """
 
+from collections.abc import Collection
 from pathlib import Path
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
@@ -18,10 +21,14 @@ from pyspark.sql import functions as F
 from cluster.helpers.files import exists
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import COLUMNS as COLUMNS
-from cluster.spark.jobs.readings import readings
+from cluster.spark.jobs.readings import station_readings
 from cluster.spark.jobs.tables import MONTH, PART, FinishedTable, Stream, Table, replace_file
+from cluster.spark.readings import latest
 
 TOP = Table("topk", ("quantity", "start", "rank"), month_of="start")
+
+type _Place = tuple[int, int, str]
+"""A reading's slot, offset and quantity."""
 
 
 def top(found: DataFrame, k: int, window_s: int, slide_s: int) -> DataFrame:
@@ -52,25 +59,49 @@ def highest(found: DataFrame, k: int) -> DataFrame:
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    return [FinishedTable(TOP, top(readings(log, options.columns), options.k, options.window_s, options.slide_s))]
+    return [
+        FinishedTable(TOP, top(station_readings(log, options.columns), options.k, options.window_s, options.slide_s))
+    ]
 
 
 def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
 
     def on_frame(rows: DataFrame, number: int, folder: Path) -> None:
-        merge(folder, top(rows, options.k, options.window_s, options.slide_s).toArrow(), options.k)
+        rows = latest(rows, device="station").cache()
+        try:
+            fresh = top(rows, options.k, options.window_s, options.slide_s).toArrow()
+            merge(folder, fresh, options.k, _replaced(folder, fresh, rows))
+        finally:
+            rows.unpersist()
 
-    return [Stream(TOP, readings(log, options.columns), mode="append", on_frame=on_frame)]
+    return [Stream(TOP, station_readings(log, options.columns), mode="append", on_frame=on_frame)]
 
 
-def merge(folder: Path, rows: pa.Table, k: int) -> None:
-    """Merge new rows into the stored table, keeping the k highest per quantity and window."""
+def _replaced(folder: Path, fresh: pa.Table, found: DataFrame) -> set[_Place]:
+    """Return the stored readings, in the months of the `fresh` rows, that have the identity of one in `found`."""
+    identity = ["station", "quantity", "time"]
+    files = (_file(folder, month) for month in set(pc.strftime(fresh["start"], "%Y-%m").to_pylist()))
+    stored = [pq.ParquetFile(one).read([*identity, "slot", "offset"]) for one in files if exists(one)]
+    if not stored:
+        return set()
+    known = F.broadcast(found.sparkSession.createDataFrame(pa.concat_tables(stored)))
+    same = found.where("has_identity").select(*identity).join(known, identity)
+    return {(one.slot, one.offset, one.quantity) for one in same.select("slot", "offset", "quantity").collect()}
+
+
+def _file(folder: Path, month: str) -> Path:
+    return folder / TOP.name / f"{MONTH}={month}" / PART
+
+
+def merge(folder: Path, rows: pa.Table, k: int, replaced: Collection[_Place] = ()) -> None:
+    """Merge new rows into the stored table without the `replaced`, keeping the k highest per quantity and window."""
     months: dict[str, list[dict[str, object]]] = {}
     for row in rows.to_pylist():
         months.setdefault(f"{row['start']:%Y-%m}", []).append(row)
     for month, fresh in sorted(months.items()):
-        file = folder / TOP.name / f"{MONTH}={month}" / PART
-        before = pq.ParquetFile(file).read().to_pylist() if exists(file) else []
+        file = _file(folder, month)
+        stored = pq.ParquetFile(file).read().to_pylist() if exists(file) else []
+        before = [row for row in stored if (row["slot"], row["offset"], row["quantity"]) not in replaced]
         windows: dict[tuple[object, object], dict[tuple[object, object], dict[str, object]]] = {}
         for row in [*before, *fresh]:
             windows.setdefault((row["quantity"], row["start"]), {})[row["slot"], row["offset"]] = row

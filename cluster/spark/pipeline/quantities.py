@@ -1,4 +1,4 @@
-"""Finds the readings in a table's rows, as `cluster.readings.reading` defines them.
+"""Finds the readings in a table's rows, as `cluster.spark.readings` defines them.
 
 Where a value is stored depends on what arrived first: in a numeric column, as text, or in `_rescued`. All three count
 alike, under the attribute's own name, so the aggregates do not depend on it.
@@ -19,7 +19,7 @@ from cluster.spark.numerals import DECIMAL, IDENTIFIER
 from cluster.spark.pipeline.arrays import Flags, integers
 from cluster.spark.pipeline.columns import BATCH, DERIVED, FIXED, RESCUED, TIME, Sources
 from cluster.spark.pipeline.state import State
-from cluster.spark.pipeline.typed import reading_columns
+from cluster.spark.readings import reading_columns
 
 Indexes = npt.NDArray[np.intp]  # of rows
 Numbers = npt.NDArray[np.float64]

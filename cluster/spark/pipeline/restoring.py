@@ -21,11 +21,11 @@ from cluster.helpers.timestamps import UNSET_GPS_S
 from cluster.payloads.reading_time import STAMPS
 from cluster.readings.reading import ReadingColumns
 from cluster.spark.attributes import any_of, literal
-from cluster.spark.jobs.readings import event_time
 from cluster.spark.pipeline.columns import DERIVED, RESCUED, TIME, Columns, Layout
 from cluster.spark.pipeline.derived import FAILED, FAILED_PREFIX, identifier
 from cluster.spark.pipeline.state import State
 from cluster.spark.pipeline.typed import ORIGIN
+from cluster.spark.times import event_time
 
 KEPT = "kept "
 _SQL_TYPE_OF_MAP = {"numbers": "double", "integers": "decimal(20,0)", "flags": "boolean", "strings": "string"}

@@ -22,11 +22,9 @@ from cluster.language.inputs import lists_in, tree_inputs
 from cluster.language.text import tree_of_text
 from cluster.payloads.device_messages import FALLBACKS
 from cluster.payloads.reading_time import STAMPS
-from cluster.readings.reading import ReadingColumns
 from cluster.spark.attributes import literal, text
 from cluster.spark.devices import is_reading, name_part
 from cluster.spark.filters import filter_column, is_result, truth
-from cluster.spark.jobs.readings import event_time, own_time, usual_time
 from cluster.spark.numerals import DECIMAL, IDENTIFIER, INTEGER
 from cluster.spark.pipeline.columns import (
     BATCH,
@@ -50,7 +48,9 @@ from cluster.spark.pipeline.derived import (
     identifier,
     inputs_of,
 )
+from cluster.spark.readings import reading_columns
 from cluster.spark.terms import is_element_sql
+from cluster.spark.times import PASS_UNKNOWN, event_time, has_local_times, in_zone, own_time, usual_time
 from cluster.wire.content import CONTENT
 from cluster.wire.reserved import CHANGE_ATTRIBUTES
 from cluster.wire.results import HIDDEN
@@ -63,10 +63,6 @@ COUNTED_MAX = 200
 ORIGIN = {"_publisher": "publisher", "_accepted": "time_accepted", "_slot": "slot", "_offset": "offset"}
 _NAMES = " || ".join(f"map_keys({one})" for one in MAPS)
 _EXPECTATION = "expectation"
-
-
-def reading_columns(table: TableSettings) -> ReadingColumns:
-    return ReadingColumns(station=table.keys[-1], time=table.time, timezone=table.timezone)
 
 
 class Survey(NamedTuple):
@@ -93,7 +89,7 @@ class Converter:
         }
         naming = dict.fromkeys((*table.keys, *FALLBACKS))  # the attributes that can name a device
         self._name_parts = F.create_map(*(part for name in naming for part in (F.lit(name), name_part(name))))
-        self._device_time = own_time(reading)
+        self._reading, self._device_time = reading, own_time(reading)
         self._fast_device_time = cache(lambda number, string: usual_time(F.expr(number), F.expr(string)))
         self._event_time = cache(lambda own, has_stamps: event_time(reading, F.expr(own), has_stamps=has_stamps))
 
@@ -165,6 +161,8 @@ class Converter:
                 stored.setdefault(name, []).append(f"isnotnull({value})")
         if is_trial and self.table.time in shape:  # a declared column must not hide a time that was not parsed
             stored[self.table.time] = [" AND ".join(stored[self.table.time])]
+        if self._may_have_local_times(shape):  # the rescued text keeps the aggregates from merging the two passes
+            stored[self.table.time] = [f"({' OR '.join(stored[self.table.time])}) AND NOT {PASS_UNKNOWN}"]
         values[RESCUED] = _rescued_sql({name: " OR ".join(tests) for name, tests in stored.items()}, is_trial)
         if self._derived:
             rows, values = self._with_derived(rows, values, layout)
@@ -179,7 +177,7 @@ class Converter:
         )
         members = ", ".join(f"regexp_extract(to_json({one}), '(?s)[{{](.*)[}}]', 1)" for one in maps)
         attributes = f"'{{' || array_join(array_remove(array({members}), ''), ',') || '}}' AS attributes"
-        rows = rows.withColumns({"own": self._device_time, "implied": self._name_parts})
+        rows = in_zone(rows.withColumns({"own": self._device_time, "implied": self._name_parts}), self._reading)
         timed = rows.withColumn(TIME, self._event_time("own", True))
         return timed.selectExpr(*(f"{one} AS {name}" for name, one in _origin(batch).items()), _EXPECTATION, attributes)
 
@@ -190,11 +188,14 @@ class Converter:
             number = _coalesce([f"double({one}[{name}])" for one in ("numbers", "integers") if one in maps], "double")
             string = _coalesce([f"strings[{name}]"] if "strings" in maps else [])
             rows = rows.withColumn("own", self._fast_device_time(number, string) if is_trial else self._device_time)
-            own = "own"
+            rows, own = in_zone(rows, self._reading) if self._may_have_local_times(shape) else rows, "own"
         needs_conversion = any(shape.get(one, set()) & {"numbers", "integers"} for one in self._text_aliases)
         if CONTENT not in shape and not needs_conversion:
             texts = {alias: F.expr(f"strings[{literal(one)}]") for one, alias in self._text_aliases.items()}
         return rows.withColumns({TIME: self._event_time(own, not shape.keys().isdisjoint(STAMPS)), **texts})
+
+    def _may_have_local_times(self, shape: Shape) -> bool:
+        return has_local_times(self._reading) and "strings" in shape.get(self.table.time, ())
 
     def _value_sql(self, name: str, kind: str, maps: Collection[str]) -> str:
         """Return SQL for an attribute as type `kind`: null if `maps` lack it or the conversion would lose data."""

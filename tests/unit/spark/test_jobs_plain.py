@@ -28,11 +28,11 @@ from actors.tools.commands.failures import CommandFailure, Interrupted
 from cluster.errors import ConfigError, SparkError
 from cluster.output.disk import LocalDisk
 from cluster.readings.limits import Limits, load_limits
+from cluster.readings.reading import ReadingColumns
 from cluster.spark.jobs import charts, exceedances, interest, page, running, svg, tables
 from cluster.spark.jobs.delay import ClusterChange, EpochSeen, phases, transitions
 from cluster.spark.jobs.facts import Day, Facts
 from cluster.spark.jobs.options import JobOptions, folder_of
-from cluster.spark.jobs.readings import ReadingColumns
 from tests.support.output.rows import make_row
 from tests.support.output.written_rows import write_rows
 
@@ -178,6 +178,34 @@ def test_the_command_line_is_checked_before_spark_starts(tmp_path: Path, argumen
     done = CliRunner().invoke(main, ["analyse", *arguments, "--input", str(tmp_path), "--to", str(tmp_path / "to")])
     assert done.exit_code in (1, 2)
     assert said in done.output
+
+
+@pytest.mark.parametrize(
+    ("settings", "arguments", "expected"),
+    [
+        (None, [], {}),
+        ("device_key: [customer, meter]", [], {"groups": ("customer",), "station": "meter"}),
+        ("device_key: [customer, meter]", ["--station", "truck"], {"station": "truck"}),
+        (None, ["--station", "a", "--station", "b"], {"groups": ("a",), "station": "b"}),
+        ("web: {readings: {time: at, timezone: Asia/Tokyo}}", ["--timezone", "UTC"], {"time": "at"}),
+        (
+            "pipeline: {to: lake, tables: {a: {key: m, stamps: start, timezone: Asia/Tokyo, columns: {x: string}}}}",
+            [],
+            {"station": "m", "stamps": "start", "timezone": "Asia/Tokyo", "types": (("x", "string"),)},
+        ),
+        ("pipeline: {to: lake, tables: {a: {key: m, time: at}, b: {key: n, time: at}}}", [], {"time": "at"}),
+    ],
+)
+def test_the_options_override_the_clusters_conventions(tmp_path, monkeypatch, settings, arguments, expected) -> None:
+    runs = []
+    monkeypatch.setattr(analyse, "seal_input", lambda source: 0)
+    monkeypatch.setattr(analyse, "_run_batch", lambda name, source, options, *_, rows: runs.append(options))
+    if settings:
+        (tmp_path / "broker.yaml").write_text(f"data_directory: {tmp_path / 'data'}\n{settings}")
+        arguments = [*arguments, "--config", str(tmp_path / "broker.yaml")]
+    places = ["--input", str(tmp_path), "--to", str(tmp_path / "to")]
+    done = CliRunner().invoke(main, ["analyse", "series", "--interval", "15m", *places, *arguments])
+    assert [(one.columns, one.interval_s) for one in runs] == [(ReadingColumns(**expected), 900)], done.output
 
 
 @pytest.mark.parametrize("job", ["series", "report"])
