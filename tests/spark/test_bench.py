@@ -8,7 +8,7 @@ import pyarrow as pa
 import pytest
 from pyspark.sql import SparkSession
 
-from bench.spark import billing, cost, year
+from bench.spark import billing, cost, series, year
 from bench.spark import command as bench
 
 
@@ -72,3 +72,11 @@ def test_losses_and_duplicates_are_counted() -> None:
     count = bench.Count()
     count.compare({0: 3, 1: 2, 2: 4}, found)
     assert (count.lost, count.doubled) == (1 + 4, 1)
+
+
+@pytest.mark.slow
+def test_analyse_series_gives_the_tables_of_plain_spark(capsys: pytest.CaptureFixture[str]) -> None:
+    series.main(["--rows", "500", "--repeats", "1"])
+    [found] = json.loads(capsys.readouterr().out)["sizes"]
+    assert found["windows"] == 500 * 4 * 2  # each meter has one reading of four quantities, in an hour and in a day
+    assert found["ratio"] > 0
