@@ -1,7 +1,7 @@
 """Adds up a counter's steps (`counters.py`) for a rule, which sees one value at a time.
 
 Only the next value shows whether a value is a stray. So the step to a value is *held* until then, if the value may be a
-stray and the step is large. Any other step counts at once, and the next step takes it back if it led to a stray:
+stray and the step is odd. Any other step counts at once, and the next step takes it back if it led to a stray:
 
     values                     steps
     200.0, 200.4, 0, 200.9     0, 0.4, 0, 0.5        the 0 is held, and is a stray
@@ -16,10 +16,12 @@ from typing import Annotated, Final
 
 import msgspec
 
-from cluster.rules.counters import RESET_BELOW, counter_step, is_stray, storable
+from cluster.rules.counters import counter_step, is_stray, storable
 
 LARGE_RISE: Final = 1.1
-"""A step is large if the counter rises beyond this multiple of its value, or seems to be reset."""
+"""A step is odd if the counter falls, or rises beyond this multiple of its value."""
+SUDDEN_RISE: Final = 100
+"""So is a rise of more than this many times the step before, unless that is 0, as it is in an idle meter."""
 CONTEXT: Final = 3
 
 Number = int | float
@@ -32,7 +34,9 @@ def next_step(context: Values, value: Number) -> Number:
     if len(context) > 1:
         before, newest = context[-2], context[-1]
         if before <= newest <= value <= LARGE_RISE * before:
-            return value - newest  # the usual case: neither value is held, and `newest` is no stray
+            earlier_step, last_step, rise = before - context[0], newest - before, value - newest
+            if last_step == 0 or (rise <= SUDDEN_RISE * last_step and last_step <= SUDDEN_RISE * earlier_step):
+                return rise  # the usual case: neither value is held, and `newest` is no stray
         if is_stray(context[0], before, newest, value):
             return storable(value - (before if _is_held(context) else newest))
     if not context:
@@ -54,8 +58,9 @@ def advanced(context: Values, value: Number) -> Values:
 
 def _is_held(context: Values) -> bool:
     before, newest = context[-2], context[-1]
-    is_large = not RESET_BELOW * before <= newest <= LARGE_RISE * before
-    return is_large and is_stray(context[0], before, newest, before)  # it is one if the counter returns to `before`
+    is_sudden = newest - before > SUDDEN_RISE * abs(before - context[0]) > 0
+    is_odd = is_sudden or not before <= newest <= LARGE_RISE * before
+    return is_odd and is_stray(context[0], before, newest, before)  # it is one if the counter returns to `before`
 
 
 class CounterPart(msgspec.Struct, array_like=True, gc=False):

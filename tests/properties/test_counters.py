@@ -36,6 +36,13 @@ def increase(values):
     return sum(b - a if b >= min(a, 0.9 * a) else max(b, 0) for a, b in pairwise(kept))
 
 
+def is_held(values):
+    """Return whether the step to the last value waits for the next one, as the manual states it."""
+    z, a, b = values[max(len(values) - 3, 0)], *values[-2:]
+    could_be_stray = a > 0 and abs(b - a) > 10 * abs(a - z)
+    return could_be_stray and (b < a or b > 1.1 * a or (a != z and b - a > 100 * abs(a - z)))
+
+
 def shown(rule, values, rng, moments=None):
     readings = [(time, {"x": x}) for time, x in zip(moments or range(len(values)), values, strict=True)]
     return [one.values["x_increase"] for one in play(f"show increase(x) {rule}", readings, rng)]
@@ -50,6 +57,10 @@ def shown(rule, values, rng, moments=None):
         ([200, 201, 215, 202], [0, 1, 15, 2]),  # a small rise counts at once
         ([200, 200, 200, 203, 203], [0, 0, 0, 3, 3]),  # so does the first step after an idle time
         ([200, 201, 5, 6], [0, 1, 1, 7]),  # a reset waits
+        ([15000.0, 15000.4, 16000, 15000.9], [0, 0.4, 0.4, 0.9]),  # so does a sudden rise
+        ([15000, 15001, 16000, 16001, 16002], [0, 1, 1, 1001, 1002]),
+        ([15000.0, 15000.4, 14000, 15000.9], [0, 0.4, 0.4, 0.9]),  # and a small fall
+        ([15000, 15001, 14000, 14001], [0, 1, 1, -999]),
         ([200, 201, 3500, 3501], [0, 1, 1, 3301]),
         ([1, 2, 3, 1, 2, 3], [0, 0, 2, 3, 4, 5]),
         ([10, 5, 10, 5, 10, 5], [0, 0, 0, 5, 10, 15]),  # the first 5 has no step before it to compare with
@@ -68,8 +79,8 @@ def test_totals_equal_the_definition_in_every_window_and_period(seed):
     values, moments = meter(rng), times(rng, 60, rng.choice((2, 5, 20)))
     totals = shown("", values, rng)
     assert totals[-1] == increase(values)
-    for end, total in enumerate(totals[1:], 2):  # at most the newest step is missing
-        assert total == increase(values[:end]) or total == increase(values[: end - 1])
+    for end, total in enumerate(totals[1:], 2):
+        assert total == increase(values[: end - is_held(values[:end])])
 
     def between(begin, end):
         return totals[end - 1] - (totals[begin - 1] if begin > 0 else 0)
@@ -100,7 +111,7 @@ def test_where_and_late_readings(seed):
     assert sum(one.values["n"] for one in reports) == increase(values)
 
 
-@pytest.mark.parametrize("stray", [0, 3, 140_000])
+@pytest.mark.parametrize("stray", [0, 3, 13_000, 140_000])
 @pytest.mark.parametrize("place", range(1, 11))
 def test_a_stray_raises_no_alarm_and_spoils_no_period(place, stray):
     rng = random.Random(place)
@@ -114,6 +125,12 @@ def test_a_stray_raises_no_alarm_and_spoils_no_period(place, stray):
                 one.values["x_increase"] for one in play("show increase(x) every 4s at t late 5s", arrivals, rng)
             ]
             assert (sum(increases), max(increases) <= 5) == (11, True)
+
+
+@pytest.mark.parametrize("stray", [14_000, 16_000])
+def test_a_stray_near_the_total_raises_no_alarm_while_it_enters_or_leaves_the_window(stray):
+    readings = [(900 * at, {"kwh": stray if at == 2 else 15_000 + 0.4 * at}) for at in range(12)]
+    assert play("when increase(kwh, 1h) > 50 per all", readings, random.Random(0)) == []
 
 
 def summarised(values, begin, *, is_of_0_26=False):
