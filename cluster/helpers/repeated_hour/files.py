@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from cluster.helpers.repeated_hour.hours import RepeatedHour
-from cluster.helpers.repeated_hour.series import names_device, names_quantity
+from cluster.helpers.repeated_hour.series import likely_device_names, names_device, names_quantity
 
 
 @dataclass(slots=True)
@@ -80,11 +80,11 @@ class FileLayout:
         """
         values = self._values
         has_evidence = any(one.before for one in values.values()) and any(one.after for one in values.values())
-        names = [name for name, one in values.items() if one.recur()] if has_evidence else list(reading)
+        if not has_evidence:
+            return [*(device_keys or likely_device_names(reading)), *filter(names_quantity, reading)]
+        names = [name for name, one in values.items() if one.recur()]
         devices = list(device_keys or filter(names_device, names))
-        if has_evidence and not devices:
-            return names
-        return devices + list(filter(names_quantity, names))
+        return [*devices, *filter(names_quantity, names)] if devices else names
 
 
 @dataclass(slots=True)

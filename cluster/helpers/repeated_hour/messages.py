@@ -15,10 +15,14 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from cluster.helpers.repeated_hour.hours import RepeatedHour
-from cluster.helpers.repeated_hour.series import names_device, names_quantity
+from cluster.helpers.repeated_hour.series import likely_device_names, names_quantity
 
 LIVE_S: Final = 300
 """A reading whose time is within this distance of its arrival was sent at once."""
+PROMPT_S: Final = 60
+"""Within this distance, the arrival outweighs the previous time, unless the device seems to send a backlog."""
+JITTER: Final = 0.05
+"""The fraction by which the interval of a device that measures regularly may vary."""
 SERIES_MAX: Final = 100_000
 """Maximum number of series whose previous time is kept, in up to 1 kB each. The least recent one is dropped first."""
 KEPT_S: Final = 7 * 86_400
@@ -69,11 +73,19 @@ class _History:
     """The `names_hash` of the latest readings at `previous_s`. A device may send a message for each quantity."""
     first_pass: tuple[int, ...] = ()
     """The `content_hash` of the latest readings in the first pass."""
+    arrival_s: float = -math.inf
+    """When its latest reading arrived."""
+
+    def suggests_backlog(self, time_s: float, arrival_s: float) -> bool:
+        """Return whether a reading may be a late one of `time_s`: it is the one that was due, or is part of a burst."""
+        was_due = abs(time_s - self.previous_s - self.interval_s) <= JITTER * self.interval_s
+        return was_due or arrival_s - self.arrival_s <= PROMPT_S
 
     def is_continued_by(self, time_s: float) -> bool:
         return 0 < time_s - self.previous_s <= 1.5 * self.interval_s
 
-    def add(self, reading: LocalReading, time_s: float) -> None:
+    def add(self, reading: LocalReading, time_s: float, arrival_s: float) -> None:
+        self.arrival_s = arrival_s
         if time_s > self.previous_s:  # one gap says little about the interval
             self.interval_s = min(time_s - self.previous_s, 2 * self.interval_s)
         same_time = self.names if time_s == self.previous_s else ()
@@ -90,6 +102,8 @@ def _is_second_pass(reading: LocalReading, history: _History | None, arrival_s: 
         return False  # the second pass is far ahead, even for a fast clock
     if history is None:
         return -LIVE_S <= delay_s <= half_s
+    if abs(delay_s) <= PROMPT_S and not history.suggests_backlog(first_s, arrival_s):
+        return True
     is_late_copy = delay_s > half_s and reading.content_hash in history.first_pass
     if history.previous_s == second_s and not is_late_copy:
         return True  # the previous reading again, or another of its quantities
@@ -156,13 +170,13 @@ class MessagePasses:
         if reading.is_within and _is_second_pass(reading, history, arrival_s):
             time_s += hour.length_s
         history = self._histories[key] = history or _History(time_s, hour.length_s)
-        history.add(reading, time_s)
+        history.add(reading, time_s, arrival_s)
         if len(self._histories) > SERIES_MAX:
             self._histories.popitem(last=False)
         return time_s
 
 
 def _series_of(attributes: Mapping[str, Any]) -> frozenset[tuple[str, Any]]:
-    """Return the attributes that name a reading's series. In a message, a plain `id` is often the message's own."""
-    names = (name for name in attributes if name != "id" and (names_device(name) or names_quantity(name)))
+    """Return the attributes that name a reading's series."""
+    names = (*likely_device_names(attributes, has_topic=True), *filter(names_quantity, attributes))
     return frozenset((name, attributes[name]) for name in names if type(attributes[name]) is not float)

@@ -4,6 +4,7 @@ Neither a file nor a payload rule declares them, and the passes of a repeated ho
 """
 
 import re
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
@@ -17,10 +18,21 @@ def names_device(attribute: str) -> bool:
     return _DEVICE.fullmatch(_letters(attribute)) is not None
 
 
+def likely_device_names(attributes: Iterable[str], *, has_topic: bool = False) -> list[str]:
+    """Return the attributes that name the device, judging by their names alone.
+
+    A plain `id` is often the number of a row or a message, so it counts only if nothing else names the device.
+    """
+    names = list(filter(names_device, attributes))
+    specific = [name for name in names if _letters(name) != "id"]
+    return specific if specific or has_topic else names
+
+
 @lru_cache(maxsize=1_024)
 def names_quantity(attribute: str) -> bool:
     return _QUANTITY.fullmatch(_letters(attribute)) is not None
 
 
+@lru_cache(maxsize=1_024)
 def _letters(attribute: str) -> str:
     return re.sub(r"[\W_]", "", attribute.lower())

@@ -85,6 +85,20 @@ def test_a_device_without_a_backlog_resumes_in_the_second_pass():
             assert broker.times(counter(at), at + 1) == [at]
 
 
+def test_a_device_that_reports_on_change_is_live_in_the_second_pass():
+    broker = Broker()
+    for at in (CHANGE_S - 2 * HOUR, CHANGE_S - 70 * MINUTE, CHANGE_S + 30 * MINUTE):
+        assert broker.times(counter(at), at + 1) == [at]
+
+
+@pytest.mark.parametrize("step_s", STEPS)
+@pytest.mark.parametrize("down_s", [CHANGE_S - 90 * MINUTE, CHANGE_S - HOUR])
+def test_a_backlog_may_arrive_exactly_an_hour_after_one_of_its_readings(down_s, step_s):
+    broker = Broker()
+    for at in night(step_s):
+        assert broker.times(counter(at), CHANGE_S + 1 if down_s <= at < CHANGE_S else at + 1) == [at]
+
+
 def test_a_backlog_may_follow_the_live_readings():
     broker, times = Broker(), night(15 * MINUTE)
     for at in times[:6] + times[-2:] + times[6:-2]:
