@@ -61,13 +61,14 @@ class InputFile(NamedTuple):
 class Listing(NamedTuple):
     files: list[InputFile]
     left_out: list[Path]
-    """The files in folders whose names show no format of readings, or another format than the given one."""
+    """The files in folders that are not taken for readings, or have another format than the given one."""
 
 
 def list_inputs(paths: Sequence[str | Path], format: str | None = None) -> Listing:
     """Return the files of readings in the order of `paths`. The path `-` is standard input.
 
-    A folder stands for the files in it and below it, by name, except those whose names begin with `.` or `_`.
+    A folder stands for the files in it and below it, by name, except those whose names begin with `.` or `_`. If
+    some have a definite suffix, such as `.csv`, the others are left out, such as `README.txt` and `may.csv.bak`.
 
     Args:
         format: One of FORMATS. By default it is detected from each file's name.
@@ -82,9 +83,10 @@ def list_inputs(paths: Sequence[str | Path], format: str | None = None) -> Listi
         if str(path) != STDIN and not exists(path):
             raise ReadingsError(f"{path}: no such file or folder")
         if str(path) != STDIN and path.is_dir():
-            count = len(listing.files)
-            _list_folder(path, format, listing)
-            if len(listing.files) == count:
+            folder = _folder_listing(path, format)
+            listing.files.extend(folder.files)
+            listing.left_out.extend(folder.left_out)
+            if not folder.files:
                 raise ReadingsError(f"{path}: has no files of readings, whose names end like .csv, .jsonl or .parquet")
         elif found := format or _format_of(path):
             listing.files.append(_input_file(path, found))
@@ -105,8 +107,26 @@ def open_readings(path: str | Path, format: str | None = None, table: TableOptio
         ReadingsError: The path does not exist or is not in that format or encoding, or the format cannot be detected.
             Iteration raises it for invalid bytes after the first 8 MiB.
     """
-    sources = [one.open(table) for one in list_inputs([path], format).files]
+    return open_files(list_inputs([path], format).files, table)
+
+
+def open_files(files: Sequence[InputFile], table: TableOptions | None = None) -> Readings:
+    """Open files as one source, which reads them in order."""
+    sources = [one.open(table) for one in files]
     return sources[0] if len(sources) == 1 else Concatenation(sources)
+
+
+def _folder_listing(folder: Path, format: str | None) -> Listing:
+    found = Listing([], [])
+    _list_folder(folder, format, found)
+    if not any(map(_has_definite_format, found.files)):
+        return found
+    doubtful = [one.path for one in found.files if not _has_definite_format(one)]
+    return Listing(list(filter(_has_definite_format, found.files)), doubtful + found.left_out)
+
+
+def _has_definite_format(file: InputFile) -> bool:
+    return file.format == "madrid" or _suffix(file.path) in _SUFFIXES
 
 
 def _list_folder(folder: Path, format: str | None, listing: Listing) -> None:

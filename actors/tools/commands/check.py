@@ -11,6 +11,7 @@ import click
 from actors.tools.commands.context import context_option, filter_in_context
 from actors.tools.commands.failures import CommandFailure, show_filter_error
 from actors.tools.commands.filter_argument import expand_area_files, expand_zone_files
+from actors.tools.commands.input_files import listed
 from actors.tools.commands.table_options import show_form, table_options
 from actors.tools.commands.time_options import TimeOptions, time_options
 from actors.tools.commands.troubles import show_troubles
@@ -25,8 +26,9 @@ from cluster.language.fitting import Fit, Seen, fit_of
 from cluster.language.limits import DEFAULT_LIMITS
 from cluster.language.polygon import read_wkt
 from cluster.language.zones import split_zones
-from cluster.readings import FORMATS, Readings, TableOptions, open_readings
+from cluster.readings import FORMATS, Readings, TableOptions
 from cluster.readings.dated import DatedReadings
+from cluster.readings.formats import open_files
 from cluster.readings.source import Publication, ReadingsError, UndecodableError
 from cluster.readings.times import NoDatesError
 from cluster.rules.hints import subscription_hints
@@ -112,7 +114,7 @@ def check(
     is_covered = narrow is None or _show_covering(parsed, narrow, context)
     if against is None:
         ctx.exit(0 if is_covered else 1)
-    source = open_readings(against, format, table)
+    source = open_files(listed([against], format), table)
     show_form(source)
     readings = _dated(source, timing, rule)
     counts = count(parsed, readings, sees_all=rule is not None)

@@ -1,4 +1,4 @@
-"""The files that `replay` and `pipeline import` read."""
+"""The files that `replay`, `check` and `pipeline import` read."""
 
 from collections.abc import Sequence
 
@@ -16,5 +16,5 @@ def listed(paths: Sequence[str], format: str | None) -> list[InputFile]:
     files, left_out = list_inputs(paths, format)
     if left_out:
         names = ", ".join(map(str, left_out[:5])) + " and more" * (len(left_out) > 5)
-        click.echo(f"left out {plural(len(left_out), 'file')} of another format: {names}", err=True)
+        click.echo(f"left out {plural(len(left_out), 'file')} of another or an unclear format: {names}", err=True)
     return files

@@ -140,7 +140,7 @@ def test_several_files_and_folders_are_scanned_first_and_paced_as_one(broker: Fa
         broker.published.clear()
         result = replay(*paths, *options)
         assert (result.exit_code, [attributes["n"] for _, _, attributes in broker.published]) == (0, order)
-    assert "left out 1 file of another format: " in result.stderr
+    assert "left out 1 file of another or an unclear format: " in result.stderr
     assert broker.published[0][2]["time"] == "2025-01-13T09:00:00Z"
     broker.published.clear()
     (tmp_path / "c.csv").write_text("time,n\n2025-01-16,4\n,5\n")

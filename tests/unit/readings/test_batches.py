@@ -130,3 +130,15 @@ def test_a_folder_stands_for_its_files_in_the_order_of_their_names(tmp_path):
     (tmp_path / "parts" / "_delta_log").mkdir()
     with pytest.raises(ReadingsError, match="parts: is a Delta table"):
         open_readings(tmp_path)
+
+
+@pytest.mark.parametrize("format", [None, "csv"])
+def test_files_with_a_definite_suffix_leave_the_others_out(format, tmp_path):
+    others = [tmp_path / name for name in ("README.txt", "may.csv.bak", "metadata.json")]
+    for path in others:
+        path.write_text("n\n1\n")
+    assert others[0] in [one.path for one in list_inputs([tmp_path], format).files]
+    (tmp_path / "2025").mkdir()
+    (export := tmp_path / "2025" / "may.csv").write_text("n\n1\n")
+    files, left_out = list_inputs([tmp_path], format)
+    assert ([one.path for one in files], sorted(left_out)) == ([export], others)
