@@ -5,17 +5,16 @@
 
 import math
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC
 from typing import Final
 
 from cluster.helpers.quantities import plural
 from cluster.helpers.repeated_hour.files import FilePasses
-from cluster.helpers.timestamps import GPS_START_S
 from cluster.payloads.reading_time import TIME, reading_time_s
 from cluster.readings.source import Publication, Readings, ReadingsReport
-from cluster.readings.times import Times, possible_orders, survey_times, time_text
+from cluster.readings.times import Times, archived_time_text, possible_orders, survey_times, time_text
 
 DISPLACED: Final = "time_in_file"
 """The new name of a reading's attribute `time`, if its time is taken from other attributes."""
@@ -26,13 +25,12 @@ class DatedReadings:
 
     Args:
         surveyed: The format of the source's timestamps, or None to change nothing.
-        device_keys: The attributes that name a device, if they are known. They matter in a repeated hour.
 
     Iteration raises ReadingsError at an ambiguous date that the survey has not seen.
     """
 
-    def __init__(self, source: Readings, surveyed: Times | None, device_keys: Collection[str] = ()) -> None:
-        self._source, self._device_keys = source, device_keys
+    def __init__(self, source: Readings, surveyed: Times | None) -> None:
+        self._source = source
         self.surveyed = surveyed
         self.seen: Times | None = None
         """The timestamps of the current or most recent pass."""
@@ -60,7 +58,7 @@ class DatedReadings:
     def _dated(self, surveyed: Times) -> Iterator[Publication]:
         seen = self.seen = Times(surveyed.attribute, surveyed.order, surveyed.zone, surveyed.more)
         seen.overrides_zone, self._oddities = surveyed.overrides_zone, Counter()
-        seen.passes = FilePasses(surveyed.layout, self._device_keys)
+        seen.passes = FilePasses(surveyed.layout)
         # A table reads a time without a zone in its own zone, which need not be that of the file.
         needs_zone = surveyed.is_zone_given and surveyed.lacks_zone
         is_elsewhere = TIME not in (seen.attribute, *seen.more) and not surveyed.is_counter(surveyed.last)
@@ -74,30 +72,33 @@ class DatedReadings:
                 if is_elsewhere and TIME in reading:
                     self._oddities[f"whose own attribute {TIME} is renamed to {DISPLACED}"] += 1
                     reading[DISPLACED] = reading[TIME]
-                # A broker takes that midnight for a GPS receiver's without a fix, unless it is written as a plain day.
-                is_archived = at == GPS_START_S and seen.undated is None
-                reading[TIME] = time_text(at).partition("T")[0] if is_archived else time_text(at)
+                reading[TIME] = archived_time_text(at) if seen.undated is None else time_text(at)
             yield reading
 
     def remarks(self) -> Iterator[str]:
         """Describe the most recent pass: its first and last time, and how the times were read."""
-        if (seen := self.seen) is None:
+        if (seen := self.seen) is None or self.surveyed is None:
             return
-        if seen.is_counter(seen.last):
-            as_new = "a broker dates such readings by their arrival"
-            yield f"time:    {seen.name} counts from {seen.first:.11g} to {seen.last:.11g}, which is no date; {as_new}"
-        elif seen.count:
-            how = (seen.name, seen.order, f"taken as {seen.zone}" * seen.lacks_zone)
-            yield f"time:    {seen.span} ({', '.join(filter(None, how))})"
-        if seen.overrides_zone:
-            yield f"warning: --timezone is not used, because the header states {seen.zone}"
+        yield from remarks_on_times(seen, seen.passes)
         yield from (f"warning: {plural(count, 'reading')} {what}" for what, count in self._oddities.items())
-        if (passes := seen.passes) is None or self.surveyed is None or not passes.readings:
-            return
-        readings = plural(passes.readings.total(), "reading")
-        yield f"time:    {readings} in an hour that the clock repeats, {passes.in_second_pass:,} in its second pass"
-        if any(seen.layout.repeats_end(one) != self.surveyed.layout.repeats_end(one) for one in passes.readings):
+        hours = () if seen.passes is None else seen.passes.readings
+        if any(seen.layout.repeats_end(one) != self.surveyed.layout.repeats_end(one) for one in hours):
             yield (
                 "warning: the end of a repeated hour occurs twice, beyond the part that was scanned, so both readings "
                 "have the same time; to tell them apart, read the whole input from a file"
             )
+
+
+def remarks_on_times(seen: Times, passes: FilePasses | None) -> Iterator[str]:
+    """Describe the first and last time of a file, and how its times were read."""
+    if seen.is_counter(seen.last):
+        as_new = "a broker dates such readings by their arrival"
+        yield f"time:    {seen.name} counts from {seen.first:.11g} to {seen.last:.11g}, which is no date; {as_new}"
+    elif seen.count:
+        how = (seen.name, seen.order, f"taken as {seen.zone}" * seen.lacks_zone)
+        yield f"time:    {seen.span} ({', '.join(filter(None, how))})"
+    if seen.overrides_zone:
+        yield f"warning: --timezone is not used, because the header states {seen.zone}"
+    if passes is not None and passes.readings:
+        readings = plural(passes.readings.total(), "reading")
+        yield f"time:    {readings} in an hour that the clock repeats, {passes.in_second_pass:,} in its second pass"

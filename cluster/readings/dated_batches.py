@@ -9,8 +9,7 @@ import copy
 import itertools
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
-from datetime import tzinfo
+from datetime import UTC, tzinfo
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -25,7 +24,7 @@ from cluster.helpers.timestamps import Order, form_of, seconds_at
 from cluster.language.normal import Value
 from cluster.readings.batches import ColumnBatch, Indexes, batched
 from cluster.readings.csv_batches import csv_batches
-from cluster.readings.dated import DatedReadings
+from cluster.readings.dated import remarks_on_times
 from cluster.readings.parquet import ParquetFile
 from cluster.readings.source import Publication, Readings, ReadingsError
 from cluster.readings.tabular import CsvFile
@@ -56,24 +55,35 @@ class _NearReading(NamedTuple):
 
 
 def batches_of(source: Readings) -> Iterator[ColumnBatch]:
-    """Read a source once, and update its report."""
+    """Read a source once, and update its report. Raises ReadingsError at the end if a part of it could not be read."""
     if isinstance(source, CsvFile):
-        return csv_batches(source)
-    return source.batches() if isinstance(source, ParquetFile) else batched(source)
+        yield from csv_batches(source)
+    else:
+        yield from source.batches() if isinstance(source, ParquetFile) else batched(source)
+    if (damage := source.report.damage) is not None:
+        raise ReadingsError(f"{damage.file} is {damage.reason}; try again with a complete copy")
 
 
 class DatedBatches:
     """Yields the batches of a file, each with its readings' Unix times. The arguments are those of `survey_times`.
 
     Raises:
-        ReadingsError: A time is missing or unclear. Iteration raises it too, before the batch with that reading.
+        ReadingsError: A time is missing or unclear. Iteration raises it too, before the batch with that reading,
+            and after the last batch of a damaged file.
     """
 
     def __init__(
-        self, source: Readings, attribute: str, order: Order | None, zone: tzinfo | None, device_keys: Collection[str]
+        self,
+        source: Readings,
+        attribute: str,
+        order: Order | None,
+        zone: tzinfo | None,
+        device_keys: Collection[str],
+        default_zone: tzinfo = UTC,
     ) -> None:
         self._source, self._device_keys = source, device_keys
-        self._asked = attribute, order, zone, source.form.units if isinstance(source, CsvFile) else None
+        units = source.form.units if isinstance(source, CsvFile) else None
+        self._asked = attribute, order, zone, units, default_zone
         self._head = list(itertools.islice(copy.copy(source), HEAD_READINGS))
         with _without_ignoring():
             self.columns = time_columns(self._head, attribute)[0]
@@ -99,9 +109,7 @@ class DatedBatches:
 
     def remarks(self) -> Iterator[str]:
         """Describe the first and last time, and how the times were read."""
-        dated = DatedReadings(self._source, replace(self._surveyed, layout=FileLayout()))
-        dated.seen = replace(self.seen, passes=self._passes, layout=FileLayout())
-        return dated.remarks()
+        return remarks_on_times(self.seen, self._passes)
 
     def _blank_times(self) -> Times:
         found = self._surveyed

@@ -70,7 +70,7 @@ class JsonLinesFile(TextSource):
                             report.published += 1
                             yield publication
             except DAMAGED as error:
-                report.trouble(name, 0, f"damaged, what follows line {number} is lost: {error}")
+                report.record_damage(name, f"damaged, what follows line {number} is lost: {error}")
         self.fraction = 1.0
 
 

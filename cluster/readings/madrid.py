@@ -297,7 +297,7 @@ def _lines(path: Path, report: ReadingsReport, encoding: str | None) -> Iterator
                 elif text.strip(";,\t"):
                     yield number, text
     except DAMAGED as error:
-        report.trouble(path.name, 0, f"damaged, what follows line {number} is lost: {error}")
+        report.record_damage(path.name, f"damaged, what follows line {number} is lost: {error}")
 
 
 def _inspect(path: Path, report: ReadingsReport, encoding: str | None) -> _File | None:

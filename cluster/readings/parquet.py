@@ -69,7 +69,7 @@ class ParquetFile:
                     report.count_taken(batch.rows)
                     yield batch
             except (OSError, pa.ArrowException) as error:
-                report.trouble(self._path.name, 0, f"damaged, what follows row {done} is lost: {error}")
+                report.record_damage(self._path.name, f"damaged, what follows row {done} is lost: {error}")
         self.fraction = 1.0
 
     def _converted(self, stored: pa.Table, instants: set[str], rows_before: int) -> ColumnBatch:

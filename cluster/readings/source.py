@@ -97,6 +97,8 @@ class ReadingsReport:
     """The first TROUBLES_KEPT problems, in the order found."""
     notes: dict[str, Note] = field(default_factory=dict)
     """One warning for each way in which input was altered or omitted when published, such as dropped lists."""
+    damage: Trouble | None = None
+    """The first problem after which the rest of a file could not be read. It also counts as a fault."""
 
     def trouble(self, file: str, line: int, reason: str, *, unused_row: bool = False, fault: bool = True) -> None:
         self.trouble_count += 1
@@ -104,6 +106,11 @@ class ReadingsReport:
         self.unused_rows += unused_row
         if len(self.troubles) < TROUBLES_KEPT:
             self.troubles.append(Trouble(file, line, reason))
+
+    def record_damage(self, file: str, reason: str) -> None:
+        """Record that the rest of a file cannot be read."""
+        self.trouble(file, 0, reason)
+        self.damage = self.damage or Trouble(file, 0, reason)
 
     def note(self, kind: str, file: str, line: int, text: str, count: int = 1) -> None:
         """Record a warning. The first of each `kind` is stored with its location, and repeats are only counted."""
@@ -125,6 +132,7 @@ class ReadingsReport:
         for name in ("rows", "values", "valid", "published", "unused_rows", "trouble_count", "faults"):
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self.troubles += other.troubles[: TROUBLES_KEPT - len(self.troubles)]
+        self.damage = self.damage or other.damage
         for kind, note in other.notes.items():
             self.note(kind, note.file, note.line, note.text, note.count)
 

@@ -96,7 +96,7 @@ class CsvPass:
                 report.published += 1
                 yield publication
             if damaged:
-                report.trouble(self._file, 0, trouble)
+                report.record_damage(self._file, trouble)
             elif trouble:
                 self._refuse(trouble_line, trouble)
 

@@ -204,10 +204,12 @@ def zone_in(header: str) -> tzinfo | None:
     return timezone(timedelta(hours=int(found[2] or 0), minutes=int(found[3] or 0)) * (-1 if found[1] == "-" else 1))
 
 
-def unknown_zone(header: str, cells: Publication) -> str:
-    """Return the words of a header, or the column, that suggest a zone other than UTC, or ""."""
-    columns = [f"{name} {value}" for name, value in cells.items() if is_time_name(name, _ZONE_NAME) and value != "UTC"]
-    return next(iter(_LOCAL.findall(header) + columns), "")
+def unknown_zone(header: str, cells: Publication, assumed: tzinfo) -> str:
+    """Return the words of a header, or the column, that suggest another zone than the assumed one, or ""."""
+    own = str(assumed)
+    words = [one for one in _LOCAL.findall(header) if one != own]
+    columns = [f"{name} {value}" for name, value in cells.items() if is_time_name(name, _ZONE_NAME) and value != own]
+    return next(iter(words + columns), "")
 
 
 def looks_like_time(value: Value) -> bool:

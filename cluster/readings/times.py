@@ -178,18 +178,26 @@ def time_text(at: float) -> str:
     return iso_text(round(min(max(at, -PRINTABLE_S), PRINTABLE_S) * 1e6))
 
 
+def archived_time_text(at: float) -> str:
+    """Write a time that is known to be true, so that a broker or a table does not take it for an unset clock's."""
+    # The midnight at which GPS starts counts only as a plain day. A survey refuses the other times of unset clocks.
+    return time_text(at).partition("T")[0] if at == GPS_START_S else time_text(at)
+
+
 def survey_times(
     publications: Iterable[Publication],
     attribute: str,
     order: Order | None = None,
     zone: tzinfo | None = None,
     units: Mapping[str, str] | None = None,
+    default_zone: tzinfo = UTC,
 ) -> Times:
     """Scan all readings to detect the columns, format and range of their timestamps.
 
     Args:
         order: One of ORDERS, or `unix` to take every number for a Unix time. By default it is detected.
         units: Each column's text between the header and the data, which may state a zone.
+        default_zone: Applies without `zone`. Unlike `zone`, it is not trusted if the file hints at another one.
 
     Raises:
         NoDatesError: The readings have no dates.
@@ -200,7 +208,7 @@ def survey_times(
     names, others = columns.time_columns(head, attribute)
     header = " ".join(f"{name} {(units or {}).get(name, '')}" for name in names)
     stated = columns.zone_in(header)
-    times = Times(names[0], order, stated or zone or UTC, tuple(names[1:]), is_zone_given=bool(stated or zone))
+    times = Times(names[0], order, stated or zone or default_zone, tuple(names[1:]), is_zone_given=bool(stated or zone))
     if len(names) > 2 and order is None and any(len(str(one.get(names[0], "none"))) <= 2 for one in head):
         times.order = "year-first"  # the first column has a year of two digits
     # A later date may settle the order, and the readings are scanned only once. So from the first ambiguous date on,
@@ -225,10 +233,10 @@ def survey_times(
         # A user who names the zone of a local time has chosen that column over one in UTC.
         _check_other_columns(times, head, [other for other in others if not (zone and columns.zone_in(other))])
         times.overrides_zone = bool(stated and zone)
-        if not times.is_zone_given and (words := columns.unknown_zone(header, columns.first_values(head))):
+        if not times.is_zone_given and (words := columns.unknown_zone(header, columns.first_values(head), times.zone)):
             raise ReadingsError(
-                f"the file says {words!r}, so {times.name} may not be in UTC. Specify its zone, such as --timezone "
-                "Europe/Madrid or --timezone UTC"
+                f"the file says {words!r}, so {times.name} may not be in {times.zone}. Specify its zone, such as "
+                "--timezone Europe/Madrid or --timezone UTC"
             )
     return times
 

@@ -115,6 +115,9 @@ def _table_name(settings: PipelineSettings, given: str | None) -> str:
 
 def _show_file(outcome: FileOutcome) -> None:
     name, report = outcome.file.name, outcome.report
+    if outcome.is_loading:
+        click.echo(f"{name}: not read again, because its earlier import has not finished, and continues", err=True)
+        return
     if outcome.imported_before_us is not None:
         when = iso_text(outcome.imported_before_us, "seconds")
         click.echo(f"{name}: skipped, because the same content was imported at {when}; see --force", err=True)

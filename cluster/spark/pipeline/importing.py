@@ -86,5 +86,6 @@ def _survey(parts: list[Part], settings: TableSettings) -> Survey | None:
 def _give_up(table: Table, ledger: Ledger, digests: set[str]) -> None:
     """Raises ConflictError if another process has loaded the parts, and else SparkError."""
     known = {digest: at_us for digest, at_us in ledger.accepted_us.items() if digest not in digests}
-    table.commit(with_ledger(table, Ledger(known, [one for one in ledger.parts if one.digest not in digests])), [])
+    parts = [one for one in ledger.parts if one.digest not in digests]
+    table.commit(with_ledger(table, replace(ledger, accepted_us=known, parts=parts)), [])
     raise SparkError(f"an import is incomplete, because files in {path_of(table, '')} were deleted; run it again")

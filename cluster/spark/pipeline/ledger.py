@@ -37,6 +37,14 @@ class Ledger(msgspec.Struct, frozen=True):
     """When each file was imported, by its digest."""
     parts: list[Part] = []
     """The parts to load, in order. The last `Imports.waiting` of them are not loaded yet."""
+    digests: dict[str, str] = {}
+    """The digest of the latest file of each name, by a hash of that name, because a name may be an erased device's."""
+    loading_from_us: int = 0
+    """While parts wait, the files that were accepted from this time on belong to imports that have not finished."""
+
+    def is_loading(self, digest: str) -> bool:
+        """Return whether a file belongs to an unfinished import, even if its own parts are loaded."""
+        return bool(self.parts) and digest in self.accepted_us and self.accepted_us[digest] >= self.loading_from_us
 
 
 def read_ledger(table: Table) -> Ledger:

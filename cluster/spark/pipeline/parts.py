@@ -9,13 +9,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from cluster.helpers.timestamps import GPS_START_S, UNSET_GPS_S
+from cluster.helpers.timestamps import UNSET_GPS_S
 from cluster.output.schema import SCHEMA
-from cluster.payloads.reading_time import TIME, UNSET_1900_S
+from cluster.payloads.reading_time import TIME
 from cluster.readings.batches import ColumnBatch
 from cluster.readings.dated import DISPLACED
 from cluster.readings.dated_batches import Seconds
-from cluster.readings.times import time_text
+from cluster.readings.times import archived_time_text
 from cluster.spark.pipeline.columns import MAPS, NUMERALS, Shape
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.ledger import Part, write_part
@@ -105,14 +105,9 @@ def with_time(batch: ColumnBatch, seconds: Seconds, name: str, sources: Collecti
     columns[name] = [pa.array(seconds, mask=is_early)]
     if is_early.any():
         early = pa.array(seconds, mask=~is_early).dictionary_encode()
-        texts = [_early_text(at_s) for at_s in early.dictionary.to_pylist()]
+        texts = [archived_time_text(at_s) for at_s in early.dictionary.to_pylist()]
         columns[name].append(pa.array(texts, pa.string()).take(early.indices))
     return ColumnBatch(batch.rows, columns, {one: marks for one, marks in batch.nulls.items() if one != name})
-
-
-def _early_text(at_s: float) -> str:
-    is_like_unset_clock = at_s == GPS_START_S or UNSET_1900_S[0] < at_s < UNSET_1900_S[1]
-    return time_text(at_s).partition("T")[0] if is_like_unset_clock else time_text(at_s)
 
 
 def _log_rows(origin: Origin, batch: ColumnBatch, first_offset: int) -> pa.Table:

@@ -1,7 +1,7 @@
 """Converts files of readings to rows of the log's format, and hands them to a table's rounds, without Spark.
 
-The rounds are the table's only loader, so an import never competes with a running pipeline. Nothing is imported until
-all files have been read, and from then on the rounds finish the import, whatever happens to this process.
+The rounds are the table's only loader. Nothing is imported until all files have been read, and from then on the rounds
+finish the import, whatever happens to this process.
 
 A row's origin makes the latest statement win in the aggregates: `_accepted` is when its file was read, and `_offset` is
 its number in the file. `_slot` is IMPORT_SLOT, which no log has, so the table's position in the log is not affected. A
@@ -13,15 +13,16 @@ import hashlib
 import itertools
 import secrets
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
-from datetime import tzinfo
+from datetime import UTC, tzinfo
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 from cluster.config.pipeline import REJECTED_SUFFIX, PipelineSettings, TableSettings
 from cluster.errors import SparkError
-from cluster.helpers.timestamps import Order
+from cluster.helpers.quantities import plural
+from cluster.helpers.timestamps import Order, iso_text
 from cluster.output.disk import open_disk
 from cluster.output.reader import Log
 from cluster.payloads.device_messages import FALLBACKS
@@ -48,7 +49,7 @@ class ImportOptions(NamedTuple):
     zone: tzinfo | None = None
     """The zone of times that name none. By default it is the table's."""
     force: bool = False
-    """Whether to import a file that the table has imported before."""
+    """Whether to import a file that the table has imported before, unless that import has not finished."""
 
 
 @dataclass
@@ -58,6 +59,8 @@ class FileOutcome:
     file: InputFile
     imported_before_us: int | None = None
     """When the same content was imported, if the file was skipped for that reason."""
+    is_loading: bool = False
+    """Whether that import has not finished."""
     report: ReadingsReport = field(default_factory=ReadingsReport)
     remarks: list[str] = field(default_factory=list)
     """How its format and its times were read."""
@@ -91,24 +94,35 @@ def request_import(
     def commit() -> None:
         ledger = refresh()
         # Another import may have committed the same files in the meantime.
-        new = {digest: at for digest, at in accepted_us.items() if ledger.accepted_us.get(digest) == known.get(digest)}
+        new = {
+            digest: at
+            for digest, at in accepted_us.items()
+            if ledger.accepted_us.get(digest) == known.accepted_us.get(digest)
+        }
         parts = [one for one in writer.parts if one.digest in new]
         if any(is_missing(table, one) for one in parts):
             raise SparkError(f"table {name}: the import's temporary files were deleted while it paused; repeat it")
         if new:
-            table.commit(with_ledger(table, Ledger(ledger.accepted_us | new, ledger.parts + parts)), [])
+            from_us = ledger.loading_from_us if ledger.parts else min(new.values())
+            extended = Ledger(ledger.accepted_us | new, ledger.parts + parts, ledger.digests | digests, from_us)
+            table.commit(with_ledger(table, extended), [])
 
-    known, accepted_us = _retried(refresh).accepted_us, dict[str, int]()
-    latest_us = max(known.values(), default=0)
+    known, accepted_us, digests = _retried(refresh), dict[str, int](), dict[str, str]()
+    latest_us = max(known.accepted_us.values(), default=0)
     try:
         for file in files:
             with naming(file.name):
                 digest = _digest(file)
-                outcome = FileOutcome(file, None if options.force else accepted_us.get(digest, known.get(digest)))
+                outcome = FileOutcome(file, is_loading=known.is_loading(digest))
+                if outcome.is_loading or not options.force:
+                    outcome.imported_before_us = accepted_us.get(digest, known.accepted_us.get(digest))
                 if outcome.imported_before_us is None:
                     # Even if the clock goes back, a later file must win.
                     accepted_us[digest] = latest_us = max(time.time_ns() // 1000, latest_us + 1)
-                    _stage(outcome, Origin(file.path.name, digest, latest_us), settings, options, writer)
+                    origin = Origin(file.path.name, digest, latest_us)
+                    _stage(outcome, origin, settings, table.state.expired_us, options, writer)
+                    outcome.remarks += _remarks_on_change(file, digest, known)
+                    digests[_name_hash(file)] = digest
             show(outcome)
     except BaseException:
         remove_parts(table, writer.parts)
@@ -139,19 +153,41 @@ def _digest(file: InputFile) -> str:
     return digest.hexdigest()[:32]
 
 
+def _name_hash(file: InputFile) -> str:
+    return hashlib.sha256(repr((file.path.name, sorted(file.partition.items()))).encode()).hexdigest()[:16]
+
+
+def _remarks_on_change(file: InputFile, digest: str, known: Ledger) -> Iterator[str]:
+    """Warn if a file has grown or changed since it was imported."""
+    before_us = known.accepted_us.get(known.digests.get(_name_hash(file), ""))
+    if before_us is not None and digest not in known.accepted_us:
+        yield (
+            f"warning: a file of this name was imported at {iso_text(before_us, 'seconds')} with other content; the "
+            "readings that both have are imported again, and replace any corrections since then"
+        )
+
+
 def _stage(
-    outcome: FileOutcome, origin: Origin, table: TableSettings, options: ImportOptions, writer: PartWriter
+    outcome: FileOutcome,
+    origin: Origin,
+    table: TableSettings,
+    expired_us: int | None,
+    options: ImportOptions,
+    writer: PartWriter,
 ) -> None:
     source = outcome.file.open(options.form)
     names = dict.fromkeys(name for one in itertools.islice(source, HEAD_READINGS) for name in one)
     attribute = options.time_attribute or (table.time if table.time in names else TIME)
-    zone = options.zone or (None if table.timezone == "UTC" else ZoneInfo(table.timezone))
-    dated = DatedBatches(source, attribute, options.order, zone, [one for one in table.keys if one in names])
-    dated.seen.overrides_zone &= options.zone is not None
+    keys = [one for one in table.keys if one in names]
+    default_zone = UTC if table.timezone == "UTC" else ZoneInfo(table.timezone)
+    dated = DatedBatches(source, attribute, options.order, options.zone, keys, default_zone)
+    expired = 0  # the number of readings in windows that have lost their rows
     for batch, seconds in dated:
         names |= dict.fromkeys(batch.columns)
         if seconds.max() > origin.accepted_us / 1e6 + AHEAD_S:  # the table would date the reading by its import
             raise ReadingsError("it has times over an hour in the future; for local times, use --timezone")
+        if expired_us is not None and table.every:
+            expired += int(((seconds * 1e6).round() < expired_us).sum())
         writer.add(origin, with_time(batch, seconds, table.time, dated.columns))
     writer.finish_file()
     if source.report.published:
@@ -160,6 +196,11 @@ def _stage(
     if read_as := getattr(source, "read_as", ""):
         outcome.remarks.append(f"read as: {read_as}")
     outcome.remarks += dated.remarks()
+    if expired_us is not None and expired:
+        outcome.remarks.append(
+            f"warning: {plural(expired, 'reading')} from before {iso_text(expired_us, 'seconds')}, where the table's "
+            "rows have expired; the aggregates may count a correction or a repeat there as one more reading"
+        )
 
 
 def _check_keys(names: Collection[str], table: TableSettings) -> None:

@@ -1,13 +1,16 @@
 """Batches get the times that `replay` gives the same file, or are refused."""
 
+import gzip
 import random
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 from cluster.payloads.reading_time import reading_time_s
-from cluster.readings import CsvFile, ReadingsError, csv_batches, dated_batches
+from cluster.readings import CsvFile, ReadingsError, csv_batches, dated_batches, open_readings
 from cluster.readings.dated import DatedReadings
 from cluster.readings.dated_batches import DatedBatches
 from cluster.readings.times import survey_times
@@ -46,7 +49,7 @@ def test_the_times_are_those_of_replay_also_in_the_repeated_hour(form, order, tm
     readings.sort(key=lambda one: one[::-1] if order == "by meter" else one, reverse=order == "descending")
     lines = [f"meter,{header},wh", *(f"m{meter},{written(at)},1" for at, meter in readings)]
     (path := tmp_path / "a.csv").write_text("\n".join(lines))
-    replayed = DatedReadings(CsvFile(path), survey_times(CsvFile(path), "time", zone=MADRID), ["meter"])
+    replayed = DatedReadings(CsvFile(path), survey_times(CsvFile(path), "time", zone=MADRID))
     found = times_of(path)
     assert [round(one * 1e6) for one in found] == [round(reading_time_s(one, 2e9) * 1e6) for one in replayed]
     assert all(abs(at_s - at.timestamp()) < 60 for at_s, (at, _) in zip(found, readings, strict=True))
@@ -73,3 +76,25 @@ def test_one_unclear_time_refuses_the_file(cell, reason, tmp_path):
     (path := tmp_path / "a.csv").write_text(f"time,wh\n{rows}{cell},1\n{rows}")
     with pytest.raises(ReadingsError, match=reason):
         times_of(path)
+
+
+def test_the_caller_may_name_the_device(tmp_path):
+    cells = [(AUTUMN + timedelta(hours=hour), n) for hour in range(24) for n in range(4) if n or hour < 12]
+    lines = [f"{n},{at.astimezone(MADRID):%Y-%m-%d %H:%M}" for at, n in cells]
+    (path := tmp_path / "a.csv").write_text("\n".join(["n,time", *lines]))
+    dated = DatedBatches(CsvFile(path), "time", None, MADRID, ["n"])
+    assert [at_s for _, seconds in dated for at_s in seconds.tolist()] == [at.timestamp() for at, _ in cells]
+
+
+@pytest.mark.parametrize("name", ["a.csv.gz", "a.jsonl.gz", "a.parquet"])
+def test_a_file_that_fails_halfway_is_refused(name, tmp_path):
+    path, times = tmp_path / name, range(1_700_000_000, 1_700_020_000)
+    if name == "a.parquet":
+        pq.write_table(pa.table({"time": times}), path, row_group_size=2000, write_page_checksum=True)
+        data = path.read_bytes()
+        path.write_bytes(data[: len(data) // 2] + bytes(100) + data[len(data) // 2 + 100 :])
+    else:
+        lines = ["time,x", *(f"{at},1" for at in times)] if "csv" in name else [f'{{"time": {at}}}' for at in times]
+        path.write_bytes(gzip.compress("\n".join(lines).encode())[:-5000])
+    with pytest.raises(ReadingsError, match=f"{name} is damaged"):
+        list(DatedBatches(open_readings(path), "time", None, None, []))

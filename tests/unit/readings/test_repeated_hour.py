@@ -32,8 +32,8 @@ def night(step_s, change_s=CHANGE_S):
     return range(change_s - 5 * 3600, change_s + 5 * 3600, step_s)
 
 
-def dated(rows, zone=MADRID, scanned=None, device_keys=()):
-    return DatedReadings(Rows(rows), survey_times(Rows(rows[:scanned]), "time", zone=zone), device_keys)
+def dated(rows, zone=MADRID, scanned=None):
+    return DatedReadings(Rows(rows), survey_times(Rows(rows[:scanned]), "time", zone=zone))
 
 
 def errors(readings):
@@ -80,10 +80,9 @@ def test_devices_may_have_gaps_jitter_and_a_changing_status(seed):
 
 
 @pytest.mark.parametrize("step_s", [900, 3600])
-def test_devices_without_a_known_name_are_counted_or_named_by_the_caller(step_s):
+def test_devices_without_a_known_name_are_counted(step_s):
     rows = [{"time": local(at), "n": device, "truth": at} for at in night(step_s) for device in range(4)]
     assert errors(dated(rows)) == []
-    assert errors(dated([one for one in rows if one["n"] or one["truth"] < CHANGE_S - 3600], device_keys=["n"])) == []
 
 
 def test_a_counter_or_a_flag_for_summer_time_names_no_device():
@@ -103,6 +102,15 @@ def test_the_end_of_an_interval_may_be_stamped_by_the_clock_of_its_start(step_s)
 def test_a_pipe_needs_only_its_start_to_be_scanned():
     rows = [{"time": local(at), "meter": device, "truth": at} for at in night(900) for device in "ab"]
     assert errors(dated(rows, scanned=10)) == errors(dated(rows[::-1], scanned=10)) == []
+
+
+def test_in_a_pipe_a_plain_id_names_the_device_only_if_nothing_else_does():
+    cells = [(at, device) for at in night(900) for device in "ab"]
+    numbered = [{"id": row, "meter": device, "time": local(at), "truth": at} for row, (at, device) in enumerate(cells)]
+    named = [
+        {"id": device, "time": local(at), "truth": at} for at, device in cells if device == "a" or at > CHANGE_S - 3600
+    ]
+    assert errors(dated(numbered, scanned=10)) == errors(dated(named, scanned=3)) == []
 
 
 def test_a_duplicate_row_does_not_begin_the_second_pass():
