@@ -89,7 +89,7 @@ class Series:
         return numbers.take(indexes)
 
     def key_of(self, series: Integers) -> Integers:
-        return self._pairs[series] >> _QUANTITY_BITS
+        return np.asarray(self._pairs[series] >> _QUANTITY_BITS)
 
     def columns(self, series: Integers) -> tuple[pa.ChunkedArray, pa.ChunkedArray]:
         """Return the key and the quantity of each series."""
