@@ -124,9 +124,8 @@ def measured(published: DataFrame, columns: ReadingColumns, extra: Mapping[str, 
 def values(published: DataFrame, columns: ReadingColumns, extra: Mapping[str, Column]) -> DataFrame:
     """Return a row for each attribute that could be a reading. `value` is null for a boolean or other text."""
     named, name = F.col("strings")[columns.quantity], F.col("quantity")
-    is_spelt_flag = F.coalesce(
-        F.col("strings")[named].isin("true", "false"), F.lit(False)
-    )  # as in a table's `_rescued`
+    # A table's `_rescued` cannot tell these texts from booleans.
+    is_spelt_flag = F.coalesce(F.col("strings")[named].isin("true", "false"), F.lit(False))
     attributes = published.select(
         *("device", "time", "has_identity", *ORDER),
         F.when(has(named) & ~is_spelt_flag & (named != columns.time), named).alias("named"),

@@ -12,13 +12,13 @@ from tests.support.output.rows import append, expire, make_row, readings
 
 
 def test_series_counts_values_of_another_type(spark: SparkSession, tmp_path: Path) -> None:
-    sent = [{"station": "a", "unit": "C", "temp": one} for one in (20, 21.5, "90.0", 22, None)]
+    sent = [{"station": "a", "unit": "C", "temp": one} for one in (20, 21.5, "90.0", "n/a", 22, None)]
     append(tmp_path / "log", 0, [make_row(0, one) for one in [*sent, {"quantity": "temp", "temp": True}]])
     log = running.Input(path=str(tmp_path / "log")).read(spark, series.COLUMNS)
     for _ in range(2):  # the second run must recognise the first one's files
-        tables.write(tables.FinishedTable(series.VALUES, series.values(log, JobOptions().columns)), tmp_path)
+        tables.write(tables.FinishedTable(series.VALUES, series.value_counts(log, JobOptions().columns)), tmp_path)
     (warning,) = series.left_out(tmp_path)
-    assert warning.startswith("2 of 5 values of `temp` are not numbers")
+    assert warning.startswith("2 of 6 values of `temp` are not numbers")
 
 
 def test_a_uri_is_not_taken_for_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
