@@ -287,9 +287,11 @@ class PeerMessages:
                 parts.client_moves.tick()
             case AdmitPublishers():
                 parts.publication_intake.credit.is_cluster_starting = False
+                parts.rule_runner.may_have_erased_readings = False
                 parts.wills.serve(self._table.sessions.values())
             case Serve():
                 parts.publication_intake.credit.is_cluster_starting = message.holds_publishers
+                parts.rule_runner.may_have_erased_readings = message.holds_timers
                 self._membership.cluster, parts.replays.stored = message.cluster, message.stored
                 self._membership.lineage = message.lineage
                 parts.client_moves.stay()

@@ -50,7 +50,7 @@ from cluster.messages.conditions import (
     definition_warning,
     restart_warning,
 )
-from cluster.messages.erasures import ErasureRequest
+from cluster.messages.erasures import ERASURES, ErasureRequest
 from cluster.rules.keys import BUCKETS
 from cluster.wire.frames import Define
 
@@ -60,7 +60,7 @@ START_AGAIN_MS = 500
 class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The arguments of the `conditions` operator request."""
 
-    action: Literal["define", "replace", "remove", "list", "retire", "retired", "erase", "zones"] = "list"
+    action: Literal["define", "replace", "remove", "list", "retire", "retired", "erase", "erased", "zones"] = "list"
     name: str = ""
     text: str = ""
     of: list[str] = []
@@ -218,6 +218,12 @@ class ConditionKeeper:
             self._advance()
         return {"retirement": number, "rules": self._retirements.result(number)}
 
+    def _stop_awaiting_erasures(self) -> None:
+        awaited = self._shared.stored.awaited
+        if awaited is not None and ERASURES in awaited:
+            awaited.remove(ERASURES)
+            self._shared.persist()
+
     def _change(self, request: ConditionRequest | ConditionsCommand, definition: Definition) -> list[Definition]:
         """Apply a change to the list, and return the removed definitions. Raises RefusedError."""
         if request.action == "remove":
@@ -242,6 +248,9 @@ class ConditionKeeper:
             return self._retire_for_operator(command, by)
         if command.action == "erase":
             return self._erase(command, by)
+        if command.action == "erased":
+            self._stop_awaiting_erasures()
+            return {}
         former = self._generation_of(command.name)
         if command.action == "remove":
             if not self._change(command, Definition(command.name)):

@@ -21,6 +21,7 @@ from cluster.messages import (
     Spawn,
     Stop,
 )
+from cluster.messages.erasures import ERASURES
 
 
 def send_witnesses(shared: SharedState) -> None:
@@ -130,7 +131,10 @@ class Roster:
             return  # `UserDistribution` calls this again when the list arrives
         send_witnesses(self._shared)
         stored = self._shared.stored
-        serve = Serve(epoch, stored.cluster, stored.stored_since, self._shared.holds_publishers, stored.lineage)
+        holds_timers = ERASURES in (stored.awaited or ())
+        serve = Serve(
+            epoch, stored.cluster, stored.stored_since, self._shared.holds_publishers, stored.lineage, holds_timers
+        )
         for slot in connection_points:
             peer = Peer(CONNECTION_POINT, slot)
             self._shared.records[peer].accepts_clients = True

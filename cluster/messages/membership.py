@@ -75,6 +75,8 @@ class Serve(Message, frozen=True, array_like=True, tag=23, gc=False):
     """Whether publishers get no credit until AdmitPublishers."""
     lineage: str = ""
     """`StoredState.lineage`, which clients receive too."""
+    holds_timers: bool = False
+    """Whether the timers of rules wait for AdmitPublishers too, because the rules may have erased readings."""
 
 
 class AdmitPublishers(Message, frozen=True, array_like=True, tag=68, gc=False):

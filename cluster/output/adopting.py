@@ -146,19 +146,22 @@ def purge(disk: Disk, local: LocalDisk, slot: int) -> bool:
     with owner:
         check_writer(disk, local, slot)
         try:
-            purge_slot(SlotWriter(disk, local, slot, Claim("purge", 0)))
+            return purge_slot(SlotWriter(disk, local, slot, Claim("purge", 0)))
         except FencedError:
             return False  # an exit point has taken over the slot
-    return True
 
 
-def purge_slot(writer: SlotWriter, keep_alive: Callable[[], None] = lambda: None) -> None:
-    """Run one step of purging, delete the replaced files, and close the writer. Raises OutputError or OSError."""
+def purge_slot(writer: SlotWriter, keep_alive: Callable[[], None] = lambda: None) -> bool:
+    """Run one step of purging, delete the replaced files, and close the writer.
+
+    Returns whether any segment was purged. Raises OutputError or OSError.
+    """
     try:
         writer.seal_all(keep_alive)
         writer.log.pause = keep_alive
-        writer.tidying.purge(time.time())
+        has_advanced = writer.tidying.purge(time.time())
         writer.tidying.finish(keep_alive)
+        return has_advanced
     finally:
         writer.close()
 

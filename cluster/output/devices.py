@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Final
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from cluster.output.payloads import texts_named
 from cluster.payloads.device_messages import FALLBACKS, READING, SPARKPLUG_TYPE, station_name
 from cluster.payloads.erasures import FORWARDED_PUBLISHER
 from cluster.wire.content import CONTENT, About, about_of
@@ -44,7 +44,7 @@ class RowDevices:
 
     def _part(self, name: str) -> pa.Array:
         """Return each row's value of an attribute as text, or else the value in its mark, or else null."""
-        texts = texts_named(self._rows, name)
+        texts = texts_named(self._rows["strings"], name)
         texts = pc.if_else(pc.equal(texts, ""), None, texts)
         if not texts.null_count:
             return texts
@@ -60,15 +60,6 @@ class RowDevices:
     @cached_property
     def _marks(self) -> tuple[list[About], pa.Array]:
         """The distinct marks, and the index of each row's mark."""
-        found = pc.struct_field(pc.extract_regex(texts_named(self._rows, CONTENT), _MARK), 0)
+        found = pc.struct_field(pc.extract_regex(texts_named(self._rows["strings"], CONTENT), _MARK), 0)
         marks = found.dictionary_encode(null_encoding="encode")
         return [about_of({CONTENT: one}) or About(READING) for one in marks.dictionary.to_pylist()], marks.indices
-
-
-def texts_named(rows: pa.RecordBatch, name: str) -> pa.Array:
-    """Return each row's value of a text attribute, several times as fast as `pc.map_lookup`."""
-    bounds = rows["strings"].offsets.to_numpy()  # where each row begins in the flat list of all rows' entries
-    names, values = rows["strings"].values[bounds[0] : bounds[-1]].flatten()
-    entries, indexes = np.flatnonzero(pc.equal(names, name)), np.full(len(rows), -1)  # -1: the row lacks the attribute
-    indexes[np.searchsorted(bounds, entries + bounds[0], "right") - 1] = entries
-    return values.take(pa.array(indexes, mask=indexes < 0))

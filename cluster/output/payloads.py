@@ -48,14 +48,14 @@ def payloads_of(batch: pa.RecordBatch) -> pa.BinaryArray:
 def lack_payloads(batch: pa.RecordBatch) -> pa.BooleanArray:
     """Return `exit_point.matched.lacks_payload` for each row. The batch must have `publisher` and `strings`."""
     strings = batch.column("strings")
-    has_topic = _texts_named(strings, "topic").is_valid()
-    is_marked = pc.starts_with(_texts_named(strings, CONTENT), UNSTORED)  # null for a row without a content
+    has_topic = texts_named(strings, "topic").is_valid()
+    is_marked = pc.starts_with(texts_named(strings, CONTENT), UNSTORED)  # null for a row without a content
     is_own = pc.starts_with(batch.column("publisher").cast(pa.string()), PUBLISHER_PREFIX)
     return pc.and_not(pc.coalesce(is_marked, has_topic), is_own)
 
 
-def _texts_named(strings: pa.MapArray, name: str) -> pa.Array:
-    """Return each row's value of this name, or null. Unlike `map_lookup`, this accepts dictionary-encoded names."""
+def texts_named(strings: pa.MapArray, name: str) -> pa.Array:
+    """Return each row's value of this name, or null. This is faster than `map_lookup`, and accepts dictionaries."""
     begins = strings.offsets.to_numpy()
     first, count = int(begins[0]), int(begins[-1] - begins[0])
     found = first + np.flatnonzero(pc.equal(strings.keys.slice(first, count), name).to_numpy(zero_copy_only=False))

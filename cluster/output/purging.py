@@ -22,23 +22,26 @@ STEP_BYTES, STEP_SEGMENTS = 16 << 20, 32
 """A step ends once it has checked files of this size, or this many."""
 REMOTE_POLL_S = 300.0
 """The interval at which object storage, where each request has a price, is searched for new requests."""
+RETRY_S = 600.0
+"""The time until a segment that could not be purged is tried again."""
 
 
 class Purging:
     """Purges one exit point's log.
 
     Args:
-        skipped: The reason why each unusable file was left as it is, by path. A step adds to it.
+        skipped: The reason why each unusable file was left as it is, by path. A step only reports to it.
     """
 
     def __init__(self, log: SlotLog, skipped: dict[str, str]) -> None:
         self._log = log
         self._skipped = skipped
+        self._failed_s: dict[str, float] = {}  # by path, when the last attempt to purge a segment failed
         self._erasures, self._polled_s = NO_ERASURES, -math.inf
         self._purged: Purged | None = None  # read when the log has its first request
 
     def step(self, now_s: float, spare_bytes: float, replaced: Callable[[str], None]) -> bool:
-        """Purge the next segments, and return whether there were any. Raises OSError or FencedError.
+        """Purge the next segments, and return whether any was purged. Raises OSError or FencedError.
 
         Args:
             spare_bytes: The free space. A larger segment has to wait.
@@ -52,14 +55,19 @@ class Purging:
             self._purged = read_purged(log.disk, log.slot)
         unpurged = self._erasures.unpurged(log.manifest, self._purged)
         count = checked_bytes = 0
-        for segment in (one for one in unpurged if one.path not in self._skipped):
-            if segment.bytes > spare_bytes - checked_bytes:
+        for segment in unpurged:
+            has_just_failed = abs(now_s - self._failed_s.get(segment.path, -math.inf)) < RETRY_S
+            if has_just_failed or segment.bytes > spare_bytes - checked_bytes:
                 continue
-            if (result := self._purge(segment)) is not None:
-                self._purged.pop(segment.path, None)
-                self._purged[result.path] = self._erasures.digest
-                if result is not segment:
-                    replaced(segment.path)
+            if (result := self._purge(segment)) is None:
+                self._failed_s[segment.path] = now_s
+                continue  # uncounted, or a writer that runs only one step would never get past this segment
+            if self._failed_s.pop(segment.path, None) is not None:
+                self._skipped.pop(segment.path, None)
+            self._purged.pop(segment.path, None)
+            self._purged[result.path] = self._erasures.digest
+            if result is not segment:
+                replaced(segment.path)
             count, checked_bytes = count + 1, checked_bytes + segment.bytes
             if count >= STEP_SEGMENTS or checked_bytes >= STEP_BYTES:
                 break

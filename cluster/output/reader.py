@@ -228,6 +228,7 @@ class Log:
             same_rows = same_rows & filter
         for _ in range(_ATTEMPTS):
             self.refresh_slot(segment.slot)
+            self._erasures, self._purged = None, {}  # a newer erasure may have left placeholders in the new segments
             manifest = self._manifests[segment.slot]
             if segment.last < manifest.first:
                 raise OffsetsGoneError(segment.slot, segment.first, manifest.first)

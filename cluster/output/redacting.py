@@ -16,8 +16,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from cluster.output.devices import NAMING_COLUMNS, RowDevices, texts_named
+from cluster.output.devices import NAMING_COLUMNS, RowDevices
 from cluster.output.evaluate import Truth
+from cluster.output.payloads import texts_named
 from cluster.output.rows import Row, fixed, table_of
 from cluster.output.schema import NO_PUBLISHER
 from cluster.payloads.erasures import ErasedDevices
@@ -62,7 +63,7 @@ def _with_placeholders(rows: pa.RecordBatch, is_erased: Truth) -> pa.RecordBatch
 
 
 def _without_split_messages(rows: pa.RecordBatch, erased: ErasedDevices) -> pa.RecordBatch:
-    has_message = pc.match_substring(texts_named(rows, CONTENT), STORED_MARK.decode()).fill_null(False)
+    has_message = pc.match_substring(texts_named(rows["strings"], CONTENT), STORED_MARK.decode()).fill_null(False)
     indexes = np.flatnonzero(has_message)
     found = rows.select(["strings", "publisher", "time_accepted"]).take(fixed(indexes))
     columns = found["strings"].to_pylist(), found["publisher"].to_pylist(), found[2].view(pa.int64()).to_pylist()

@@ -7,9 +7,11 @@ import pytest
 
 from actors.services.web.console.alarms.history import AlarmLedger
 from actors.services.web.history.erasing import _station_of
+from actors.services.web.output import erased_devices
 from actors.services.web.portal.alarm_log import AlarmResult
 from cluster.messages.erasures import ErasureRequest
 from cluster.output.disk import LocalDisk
+from cluster.output.manifest import slot_folder
 from cluster.payloads.erasures import ErasedDevices
 from cluster.users.document import Role
 from cluster.users.permission import Permission
@@ -55,3 +57,12 @@ def test_the_records_of_an_erased_devices_alarms_are_deleted():
     assert (
         stored == sorted((one.first.key, one.first.at_s) for one in ledger.alarms()) == [("a", 6), ("b", 0), ("b", 2)]
     )
+
+
+def test_the_erased_devices_are_found_without_reading_a_manifest(tmp_path):
+    assert not erased_devices(config_of(tmp_path))
+    write(tmp_path, [reading(0, 1)])
+    erase(LocalDisk(tmp_path / "output"), "Retiro", until_us=5)
+    (manifest,) = (tmp_path / "output" / slot_folder(0)).glob("manifest-*")
+    manifest.write_bytes(b"damaged")
+    assert erased_devices(config_of(tmp_path)).untils_us == {("station",): {"Retiro": 5}}

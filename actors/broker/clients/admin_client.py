@@ -17,8 +17,8 @@ import msgspec
 from actors.broker.process.logs import account
 from actors.broker.runtime.lane_sockets import LaneSockets
 from actors.broker.runtime.transport import Identity, LaneProtocol
-from actors.broker.startup.run_files import RunFile, is_process, read_run_file
-from actors.broker.startup.run_record import locate
+from actors.broker.startup.run_files import RunFile, Running, is_process, is_up, read_run_file, run_file_in
+from actors.broker.startup.run_record import NotRunning, locate
 from actors.broker.storage.database import StoreError
 from actors.broker.storage.lease import ClusterEnded, find_coordinator
 from cluster.admin import Admin, Question
@@ -106,6 +106,20 @@ def run_file_of(config: Config) -> RunFile:
             if (cached.settings or {}).get("store") == settings["store"]:
                 return msgspec.structs.replace(cached, settings=settings)
     return locate(config)
+
+
+def is_stopped(config: Config) -> bool:
+    """Return whether the cluster is known to be stopped. One that merely does not respond is not. Blocking."""
+    try:
+        if config.is_detached:
+            with contextlib.suppress(NotRunning):
+                locate(config)
+                return False
+        return not is_up(Running(run_file_in(config.directory), config))
+    except FileNotFoundError, msgspec.DecodeError:  # the file is written atomically, so only a power loss damages it
+        return True
+    except StoreError, OSError:
+        return False
 
 
 async def read_status(config: Config) -> ClusterStatus:

@@ -12,7 +12,7 @@ from cluster.output.adopting import left_behind
 from cluster.output.erasures import unpurged_paths
 from cluster.output.errors import OutputError
 from cluster.output.manifest import slots_in
-from cluster.output.purging import REMOTE_POLL_S
+from cluster.output.purging import REMOTE_POLL_S, RETRY_S
 from cluster.output.remote_disk import RemoteDisk
 
 LOCAL_POLL_S = 60.0
@@ -26,7 +26,7 @@ class IdleSlots:
         self._own_slot = own_slot
         self._poll_s = REMOTE_POLL_S if isinstance(storage.disk, RemoteDisk) else LOCAL_POLL_S
         self._due_s = math.inf  # set by the first step, so that the other exit points have time to start
-        self._stuck: dict[int, list[str]] = {}  # by slot, the segments that the last step could not purge
+        self._retry_s: dict[int, float] = {}  # by slot whose last step purged nothing, the time of the next attempt
 
     def step(self, now_s: float) -> None:
         """Purge the next segments, if any are due. `now_s` is the monotonic time."""
@@ -35,7 +35,7 @@ class IdleSlots:
             return
         self._due_s = now_s + self._poll_s
         try:
-            if any(self._purge(slot) for slot in self._idle_slots()):
+            if any(self._purge(slot, now_s) for slot in self._idle_slots()):
                 self._due_s = now_s
         except (OutputError, OSError) as error:
             log.warning("matched output: erased readings may remain in a slot without an exit point: %s", error)
@@ -47,12 +47,14 @@ class IdleSlots:
             return []
         return [slot for slot, is_written in has_writer.items() if not is_written and slot != self._own_slot]
 
-    def _purge(self, slot: int) -> bool:
+    def _purge(self, slot: int, now_s: float) -> bool:
         """Run one step in a slot's log, and return whether it has made progress."""
-        before = unpurged_paths(self._storage.disk, slot)
-        if not before or before == self._stuck.get(slot) or not self._storage.purge(slot):
+        if now_s < self._retry_s.get(slot, -math.inf) or not (paths := unpurged_paths(self._storage.disk, slot)):
             return False
-        if is_stuck := unpurged_paths(self._storage.disk, slot) == before:
-            self._stuck[slot] = before
-            log.warning("matched output: %s may have erased readings, but is damaged or unreadable", before[0])
-        return not is_stuck
+        if self._storage.purge(slot):
+            self._retry_s.pop(slot, None)
+            return True
+        if slot not in self._retry_s:
+            log.warning("matched output: %s may have erased readings, but is damaged, unreadable or in use", paths[0])
+        self._retry_s[slot] = now_s + RETRY_S
+        return False

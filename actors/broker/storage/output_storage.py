@@ -55,7 +55,10 @@ class OutputStorage(Protocol):
         """Convert write-ahead files to Parquet and merge small segments, in every log that has no writer."""
 
     def purge(self, slot: int) -> bool:
-        """Remove erased readings from the next segments of a log. Return False if it has a writer, who does that."""
+        """Remove erased readings from the next segments of a log, and return whether any segment was purged.
+
+        Does nothing if the log has a writer, which purges the log itself.
+        """
 
     def close(self) -> None: ...
 

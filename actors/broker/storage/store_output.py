@@ -231,10 +231,9 @@ class StoreOutput:
             return False
         try:
             with self._adopting(slot, rank, self._retry, TidySettings()) as (writer, store):
-                purge_slot(writer, store.keep_alive)
+                return purge_slot(writer, store.keep_alive)
         except Fenced, FencedError:
             return False  # an exit point has taken over the slot
-        return True
 
     def close(self) -> None:
         self._reading.close()

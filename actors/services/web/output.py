@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING
 
 from cluster.config import Config
 from cluster.language.normal import Value
+from cluster.payloads.erasures import ErasedDevices
 from cluster.wire.results import PER_ATTRIBUTE
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
+    from cluster.output.disk import Disk, ReadableDisk
     from cluster.output.listing import SharedListing
     from cluster.output.reader import Log
 
@@ -35,22 +37,41 @@ def open_output(config: Config, max_age_s: float = 0.0) -> Log | None:
     """
     if config.output.path is None:
         return None
+    from cluster.output.manifest import FOLDER
+    from cluster.output.reader import Log
+
+    disk, listing = _disk_and_listing(config, max_age_s)
+    if not listing.names(FOLDER):
+        return None
+    log = Log(disk)
+    log.refresh(listing)
+    return log
+
+
+def erased_devices(config: Config, max_age_s: float = 0.0) -> ErasedDevices:
+    """Return the log's erased devices, without reading its manifests. Blocks and raises as `open_output`."""
+    if config.output.path is None:
+        return ErasedDevices()
+    from cluster.output.erasures import read_erasures
+
+    _, listing = _disk_and_listing(config, max_age_s)
+    return read_erasures(listing).devices
+
+
+def _disk_and_listing(config: Config, max_age_s: float) -> tuple[Disk, ReadableDisk]:
+    """Return where to read the log's segments, and where to read its own folder."""
     from actors.broker.storage.output_storage import output_location, output_places
     from cluster.output.listing import SharedListing
-    from cluster.output.manifest import FOLDER
-    from cluster.output.reader import Log, log_on
     from cluster.output.remote_disk import RemoteDisk
 
     location = output_location(config)
     if (listing := _listings.get(location)) is None:
         disk, _ = output_places(config)
         if not isinstance(disk, RemoteDisk):
-            return log_on(disk) if disk.names(FOLDER) else None
+            return disk, disk
         listing = _listings.setdefault(location, SharedListing(disk))
     listing.update(max_age_s)
-    log = Log(listing.disk)
-    log.refresh(listing)
-    return log if listing.names(FOLDER) else None
+    return listing.disk, listing
 
 
 async def tables_of(log: Log, slot: int, offsets: range, columns: list[str]) -> AsyncIterator[pa.Table]:

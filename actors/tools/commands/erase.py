@@ -120,21 +120,19 @@ def _own_tables(config: Config) -> OwnTables | None:
 
 def _erase_in_cluster(config: Config, storage: OutputStorage, report: _Report) -> None:
     """Have a running cluster delete its state about the devices. For a stopped one, purge the output here."""
-    from actors.broker.clients.admin_client import read_status
+    from actors.broker.clients.admin_client import is_stopped
     from actors.broker.clients.erasures import deliver_erasures
 
-    try:
-        run(lambda _: read_status(config))
-    except KittiwakeError as error:
-        click.echo(f"kittiwake: {error}", err=True)
+    if is_stopped(config):
+        click.echo(f"kittiwake: cluster {config.name!r} is not running", err=True)
         report.copies.append("retained messages and the state of rules: until the cluster's next start")
         _purge_stopped(storage, report)
         return
     try:
         run(lambda _: deliver_erasures(config))
-        click.echo("the cluster has deleted their retained messages, and their state in rules")
-    except KittiwakeError as error:
-        report.failures.append(f"the retained messages are not deleted: {error}")
+        click.echo("the cluster has deleted their retained messages, and their state in rules that are keyed by them")
+    except (KittiwakeError, OSError) as error:
+        report.failures.append(f"the retained messages and the state of rules are not deleted: {error}")
     report.copies.append(
         f"the files of the matched output: {_purge_time(config, storage)}; see `kittiwake output verify`"
     )
@@ -162,9 +160,9 @@ def _purge_stopped(storage: OutputStorage, report: _Report) -> None:
     seal_left(storage)
     remaining = []
     for slot in slots_in(storage.disk):
-        before = None
-        while (paths := unpurged_paths(storage.disk, slot)) and paths != before and storage.purge(slot):
-            before = paths
+        while paths := unpurged_paths(storage.disk, slot):
+            if not storage.purge(slot):
+                break
         remaining += paths
     if remaining:
         files = f"{plural(len(remaining), 'file')} of the matched output, such as {remaining[0]}"
@@ -223,6 +221,7 @@ def _other_copies(config: Config, request: ErasureRequest) -> Iterator[str]:
         yield f"the map's history, if the readings also have `{station}`: until you delete the folder `history`"
     yield "queues of sessions, outboxes and dead letters: until they are delivered or expire"
     yield "rules that combine devices: until the readings leave their windows"
+    yield f"rules whose key lacks {' or '.join(request.keys)}: until you run `kittiwake condition retire`"
     yield "backups from before now, the copy for a rollback, and versions of an S3 bucket: until you delete them"
     yield "whatever sinks, subscribers, gateways, linked brokers and your own jobs have received: until you delete it"
     yield "the devices' names stay in the matched output's requests, to keep these readings out"

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from actors.broker.clients.admin_client import admin_of, open_admin
+from actors.broker.clients.erasures import awaited_erasures
 from actors.broker.process.logs import Info
 from actors.broker.process.release import RELEASE, release_of
 from actors.broker.startup.obstacles import check_start
@@ -147,8 +148,9 @@ async def _start(
         await asyncio.to_thread(kill_actors)
         await _wait_for_capacity(ray, config, fresh, progress, say)
         new_key(config)
+        awaited = [SINKS, *await awaited_erasures(config)]
         try:
-            await start_cluster(ray, config, [], fresh, policy, None, progress, [SINKS])
+            await start_cluster(ray, config, [], fresh, policy, None, progress, awaited)
         except BaseException:
             await _discard_start(store)
             raise

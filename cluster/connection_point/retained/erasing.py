@@ -18,6 +18,9 @@ class RetainedErasure:
         """The latest requests, each with the last message that it has read, or None if it is not in progress."""
         self._erased = ErasedDevices()
 
+    def is_searching(self, request: ErasureRequest) -> bool:
+        return self._reached.get(request) is not None
+
     def step(self, request: ErasureRequest) -> bool:
         """Read the next messages, delete those that are erased, and return whether all have been read."""
         if request not in self._reached:

@@ -53,9 +53,10 @@ class Retirement:
             for one in self._rule_runner.running()
             if not request.condition or publisher_of(one.session.client_id) == client_id
         ]
-        changed = [one for one in affected if not is_migrating(one) and self._apply(one, request)]
-        if request.erasure is not None and not self._retained.step(request.erasure):
+        settled = [one for one in affected if not is_migrating(one)]
+        if request.erasure is not None and not self._step_erasure(request.erasure, settled):
             return  # the coordinator repeats its request, which continues the search
+        changed = [one for one in settled if self._apply(one, request)]
         # A divided condition has parts at several connection points. It is reported by name, so that it counts once.
         divided = [
             publisher_of(one.session.client_id)
@@ -66,6 +67,20 @@ class Retirement:
         reply = DeviceRetired(request.number, len(changed) - len(divided), is_complete, tuple(divided))
         self._journal.close_gate()  # holds the reply back until the current batch is on disk
         self._out.append(Send(COORDINATOR_PEER, reply))
+
+    def _step_erasure(self, erasure: ErasureRequest, rules: list[RuleSubscription[Session]]) -> bool:
+        """Continue the search for erased retained messages, and return whether it is complete.
+
+        Erasing a rule reads all its keys, so it is not part of each step. A long search begins with it, to keep the
+        rules from emitting erased values meanwhile. The caller does it at the end, when more rules may have moved here.
+        """
+        is_first_step = not self._retained.is_searching(erasure)
+        if self._retained.step(erasure):
+            return True
+        if is_first_step:
+            for subscription in rules:
+                self._erase(subscription, erasure)
+        return False
 
     def _apply(self, subscription: RuleSubscription[Session], request: RetireDevice) -> bool:
         if request.erasure is None:

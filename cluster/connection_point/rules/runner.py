@@ -134,6 +134,8 @@ class RuleRunner:
         self.forwarders = Forwarders(clock, membership, table, out, channel, self._confirm)
         self.away_since_us = 0
         """The wall-clock start of the outage before a restart; 0 once readings can arrive again."""
+        self.may_have_erased_readings = True
+        """Whether timers wait for erasures from before the start. Assumed until the coordinator's first `Serve`."""
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -628,7 +630,7 @@ class RuleRunner:
             self._end_outage()
         if not self.away_since_us:
             self.store.heartbeat(self._clock.time_us)
-        if self._clock.time_us < self._stopped_until_us:
+        if self._clock.time_us < self._stopped_until_us or self.may_have_erased_readings:
             return
         self.clock_us = max(self.clock_us, self._clock.time_us - max(self.grace_us, self.allowance.length_us()))
         self._fire_timers()

@@ -57,6 +57,19 @@ async def test_only_the_earlier_retained_messages_of_the_devices_are_deleted(mon
         assert [each.attributes["k"] for each in await valid(one, "hot") if "x" in each.attributes] == ["b"]
 
 
+@conversation
+async def test_a_long_search_for_retained_messages_erases_the_rules_only_at_its_start_and_end(monkeypatch):
+    monkeypatch.setattr(erasing, "STEP_MESSAGES", 1)
+    passes, erase = [], RunningRule.erase
+    monkeypatch.setattr(RunningRule, "erase", lambda *arguments: passes.append(arguments) or erase(*arguments))
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        await client.define("hot", when="x > 5", per="k")
+        for name in "abc":
+            await client.publish({"k": name, "x": 1}, valid_for=math.inf)
+        await cluster.admin._erase(ErasureRequest(("c",), ("k",), 1 << 60))
+        assert (len(passes), sorted(one.attributes["k"] for one in await retained(client))) == (2, ["a", "b"])
+
+
 async def retained(client):
     async with await client.subscribe("exists k", initial="valid") as stream:
         return await stream.caught_up()

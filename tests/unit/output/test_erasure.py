@@ -1,6 +1,8 @@
 """Erased rows leave every reader at once, and the files soon after, without a gap in the log."""
 
+import os
 import random
+import socket
 import sys
 
 import msgspec
@@ -8,6 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
+from actors.broker.startup.run_files import RUN_FILE, RunFile
 from actors.broker.storage.idle_slots import LOCAL_POLL_S, IdleSlots
 from actors.broker.storage.output_storage import LocalOutput
 from cluster.language import as_filter, encode_normal
@@ -169,6 +172,34 @@ def test_damage_stops_no_writer_and_uncovers_no_reading(disk):
         log_on(disk)
 
 
+def test_a_large_damaged_segment_does_not_hold_up_the_others_in_a_log_without_a_writer(disk, monkeypatch):
+    monkeypatch.setattr(purging, "STEP_BYTES", 1)
+    erase(disk, "anna", until_us=UNTIL_US)
+    damaged = log_on(disk).segments()[0].path
+    (disk.root / damaged).write_bytes(b"damaged")
+    assert [LocalOutput(disk, disk).purge(0) for _ in range(3)] == [True, True, False]
+    assert unpurged_paths(disk, 0) == [damaged]
+
+
+def test_a_passing_failure_to_merge_or_to_purge_keeps_no_segment_unpurged(disk):
+    erase(disk, "anna", until_us=UNTIL_US)
+    unreadable, unmerged, _ = unpurged_paths(disk, 0)
+    tidying = Tidying(SlotLog(disk, 0, Claim()), NEVER_MERGED)
+    tidying.skipped[unmerged] = "there is not enough memory for it"
+    moved = (disk.root / unreadable).rename(disk.root / "moved")
+    assert tidying.step(0)
+    moved.rename(disk.root / unreadable)
+    assert (tidying.step(purging.RETRY_S - 1), unpurged_paths(disk, 0)) == (False, [unreadable])
+    assert (tidying.step(purging.RETRY_S), unpurged_paths(disk, 0), unreadable in tidying.skipped) == (True, [], False)
+
+
+def test_a_log_that_was_opened_before_the_erasure_returns_no_placeholders(disk):
+    earlier = log_on(disk)
+    erase(disk, "anna", "17", until_us=UNTIL_US)
+    tidy(disk, 0)
+    assert numbers_in(earlier.rows(0, 0, 7)) == [1, 3, 6]
+
+
 def test_a_split_message_is_removed_from_the_row_of_another_device(tmp_path):
     def first_reading(number, other):
         lines = "\n".join(msgspec.json.encode(one).decode() for one in ({"station": "bo"}, {"station": other}))
@@ -221,6 +252,7 @@ def test_the_command_erases_a_stopped_broker_without_a_pipeline_and_a_backup_kee
     assert done.exit_code == 0, done.output
     for text in ("of 2 devices", "have left the files", "until the cluster's next start", "backups from before"):
         assert text in done.stdout
+    assert "rules whose key lacks station" in done.stdout
     assert "anna" not in stored_text(disk)
     assert len(kittiwake("output", "tail", str(disk)).stdout.splitlines()) == 3
 
@@ -234,3 +266,15 @@ def test_the_command_erases_a_stopped_broker_without_a_pipeline_and_a_backup_kee
     assert (kittiwake("output", "tail", str(restored)).stdout, "'bo'" in stored_text(restored)) == ("", True)
     assert kittiwake("output", "compact", str(restored)).exit_code == 0
     assert "'bo'" not in stored_text(restored)
+
+
+def test_the_command_fails_if_a_running_broker_does_not_respond(disk, tmp_path):
+    (config := tmp_path / "city.yaml").write_text(f"data_directory: data\noutput: {{path: '{disk}', all: true}}\n")
+    (tmp_path / "data").mkdir()
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        run = RunFile("local", os.getpid(), *refusing.getsockname(), "00", [])
+        (tmp_path / "data" / RUN_FILE).write_bytes(msgspec.json.encode(run))
+        done = kittiwake("pipeline", "erase", "anna", "--config", str(config))
+    assert (done.exit_code > 0, "next start" in done.stdout) == (True, False)
+    assert "are not deleted: the coordinator of 'local' does not answer" in done.stderr

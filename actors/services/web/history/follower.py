@@ -120,8 +120,9 @@ class History:
         """Called when the index has caught up after it was filling, or has a new quantity."""
         self.erasure_steps = 0
         """Grows whenever erased devices have left the index or the cluster, so that copies must be discarded."""
-        self._erasures: object = None  # the erasures and their progress, as of the last poll
-        self._erased: tuple[Path, str] | None = None  # an index, and the digest of the erasures that it has applied
+        self._noticed: tuple[str, list[str]] | None = None
+        """The digest of the erasures and the names of the delivered ones, as of the last poll."""
+        self._applied: tuple[Path, str] | None = None  # an index, and the digest of the erasures that it has applied
         self.config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
         self.extractor = Extractor(self._columns, self.quantities, limits)
@@ -226,7 +227,7 @@ class History:
         permission = await self.permission()
         if permission is None or not exists(path := self._path(permission)):
             return None
-        if self._erased is None or self._erased[0] != path:  # `follow` may not have got to this index yet
+        if self._applied is None or self._applied[0] != path:  # `follow` may not have got to this index yet
             with contextlib.suppress(KittiwakeError, OSError):  # the history must outlast a failure of the output
                 await self._erase_before_first_query(path, permission)
         is_limited = self.visitor.is_logged_in and permission.past != "all"
@@ -236,7 +237,7 @@ class History:
     async def _erase_before_first_query(self, path: Path, permission: Permission) -> None:
         output = await asyncio.to_thread(open_output, self.config, self._max_age_s)
         if output is None or not output.erasures.requests:
-            self._erased = path, NO_ERASURES.digest
+            self._applied = path, NO_ERASURES.digest
         elif await asyncio.to_thread(_run, path, lambda index: unapplied(index.database, output)):
             async with _writing.setdefault(path, asyncio.Lock()):
                 await self._prepare(path)
@@ -310,21 +311,23 @@ class History:
                     index.database, output, partial(delete_stations, index, self._columns.station, permission)
                 )
 
-        if (wanted := (path, output.erasures.digest)) != self._erased and output.erasures.requests:
+        if (wanted := (path, output.erasures.digest)) != self._applied and output.erasures.requests:
             await asyncio.to_thread(erase)
             self._positions = None, {}
-        self._erased = wanted
+        self._applied = wanted
 
     def _notice_erasures(self, output: Log) -> None:
-        before, self._erasures = self._erasures, (output.erasures.digest, output.delivered_erasures)
-        self.erasure_steps += before not in (None, self._erasures)
+        progress = output.erasures.digest, output.delivered_erasures
+        if self._noticed is not None and progress != self._noticed:
+            self.erasure_steps += 1
+        self._noticed = progress
 
     async def _prepare(self, path: Path) -> None:
         if (wanted := (path, self._indexed_names())) != self._prepared or not exists(path):
             # Run on the query thread, so that no query sees a file without tables.
             await asyncio.get_running_loop().run_in_executor(self._reader, prepare, *wanted)
             self._prepared, self._positions = wanted, (None, {})
-            self._erased = None
+            self._applied = None
 
     async def _index_next_rows(self, output: Log, path: Path, permission: Permission) -> bool:
         """Index the next rows of each exit point's log, and return whether more remain."""

@@ -21,7 +21,7 @@ from actors.broker.storage.store import store_path
 from actors.services.web.conditions import result_of, results_filter
 from actors.services.web.console.alarms.records import FRESH_S, RecordStore
 from actors.services.web.console.watch import ClusterWatch
-from actors.services.web.output import open_output
+from actors.services.web.output import erased_devices
 from actors.services.web.portal.alarm_log import AlarmResult
 from cluster.client import Notification, Subscription
 from cluster.conditions.alarms import KEY_CHARACTERS, AlarmId, alarm_effect
@@ -168,8 +168,7 @@ class AlarmHistory:
 
     async def _erased_devices(self) -> ErasedDevices:
         with contextlib.suppress(KittiwakeError, OSError):  # the alarms must not depend on the output
-            if output := await asyncio.to_thread(open_output, self._config, self._config.output.commit_age_s / 2):
-                self._erased = output.erasures.devices
+            self._erased = await asyncio.to_thread(erased_devices, self._config, self._config.output.commit_age_s / 2)
         return self._erased
 
     async def run(self) -> None:

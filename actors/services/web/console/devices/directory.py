@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import Executor
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -36,6 +36,9 @@ from cluster.payloads.device_messages import READING, device_name
 from cluster.payloads.presets import HOST_STATE, LOCATION_OR_WILL
 from cluster.readings.reading import ReadingColumns
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
+
+if TYPE_CHECKING:
+    from cluster.output.reader import Log
 
 log = logging.getLogger("kittiwake.web")
 
@@ -153,8 +156,10 @@ class Directory:
         try:
             has_more = True
             while has_more:
-                await self._apply_erasures()
-                self.clock_s, has_added, has_more = await self.write(self._index_next_rows)
+                opened_s = time.time()
+                output = await asyncio.to_thread(open_output, self._config, self._config.output.commit_age_s / 2)
+                await self._apply_erasures(output)
+                self.clock_s, has_added, has_more = await self.write(partial(self._index_next_rows, output, opened_s))
                 self.version += has_added
                 self.is_filling, self.failure = has_more, ""
             await self.apply_retirements()
@@ -164,8 +169,7 @@ class Directory:
             self.failure = str(error)
         self._updated_s = time.monotonic()
 
-    async def _apply_erasures(self) -> None:
-        output = await asyncio.to_thread(open_output, self._config, self._config.output.commit_age_s / 2)
+    async def _apply_erasures(self, output: Log | None) -> None:
         if output is None or not output.erasures.requests or output.erasures.digest == self.erasures:
             return
         keys = self._config.device_keys
@@ -174,16 +178,16 @@ class Directory:
             self.version += 1
         self.erasures = output.erasures.digest
 
-    def _index_next_rows(self, index: DeviceIndex) -> tuple[float, bool, bool]:
+    def _index_next_rows(self, output: Log | None, opened_s: float, index: DeviceIndex) -> tuple[float, bool, bool]:
         """Index the next rows of each exit point's log. Return the new clock, and whether any were added or remain."""
         config, oldest_s = self._config, kept_since_s(self._config)
         lag_s = config.output.commit_age_s
-        clock_s, has_more, positions = time.time() - 2 * lag_s, False, index.positions()
+        clock_s, has_more, positions = opened_s - 2 * lag_s, False, index.positions()
         if not positions and exists(self._format_1_path) and not any(index.devices(1)):  # a new index inherits
             with contextlib.suppress(sqlite3.DatabaseError), transaction(self._format_1_path) as former:
                 index.add(_sightings_from_format_1(former, config))
                 index.add_gateways(former.gateways().items())
-        if (output := open_output(config, lag_s / 2)) is None:
+        if output is None:
             return clock_s, False, False
         from actors.services.web.console.devices import scanning
 

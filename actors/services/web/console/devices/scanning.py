@@ -21,8 +21,9 @@ from cluster.language.denormalise import tree_of_normal
 from cluster.language.mixed import matches_every_reading
 from cluster.language.normal import NormalForm, Value
 from cluster.language.text import tree_of_text
-from cluster.output.devices import RowDevices, texts_named
+from cluster.output.devices import RowDevices
 from cluster.output.evaluate import true_rows
+from cluster.output.payloads import texts_named
 from cluster.output.reader import Log
 from cluster.output.rows import fixed
 from cluster.payloads.device_messages import READING
@@ -98,7 +99,7 @@ def sightings_in(batches: list[pa.RecordBatch], readings: ReadingColumns) -> Ite
     (rows,) = pa.Table.from_batches(batches).combine_chunks().to_batches()
     # Each kind counts as a device of its own here, so that a will neither hides a reading nor shortens the interval.
     devices = _numbered(rows["device"]) * (1 + len(AVAILABILITY)) + _numbered(rows["kind"])
-    topics = texts_named(rows, "topic")
+    topics = texts_named(rows["strings"], "topic")
     kept = [_last_of_each_pair(devices, _numbered(topics))]
     kept.append(np.flatnonzero(pc.match_substring(topics, "/NDEATH/").fill_null(False)))  # the last may not count
     located = np.zeros(len(rows), bool)
@@ -119,7 +120,11 @@ def sightings_in(batches: list[pa.RecordBatch], readings: ReadingColumns) -> Ite
     begins = np.maximum(np.searchsorted(owners, devices[kept_rows]), ends - BEATS)
 
     rows = rows.take(fixed(kept_rows))
-    columns = rows["device"].to_pylist(), rows["publisher"].to_pylist(), texts_named(rows, CONTENT).to_pylist()
+    columns = (
+        rows["device"].to_pylist(),
+        rows["publisher"].to_pylist(),
+        texts_named(rows["strings"], CONTENT).to_pylist(),
+    )
     for (attributes, seen_s), name, publisher, content, begin, end, row in zip(
         timed_attributes(rows), *columns, begins.tolist(), ends.tolist(), kept_rows.tolist(), strict=True
     ):
