@@ -9,6 +9,8 @@ HELPERS = {
     "autoscale.watcher",
     "common.machine_lock",
     "spark.bulk",
+    "spark.plain_series",
+    "spark.rounds",
     "spark.exit_point",
     "spark.load",
     "sweep.waits",
