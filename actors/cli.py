@@ -62,7 +62,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
     "Publish and subscribe": (
         CommandEntry("pub", "publish", "Publish a reading, or JSON lines from stdin."),
         CommandEntry("sub", "subscribe", "Print matching readings as JSON lines."),
-        CommandEntry("replay", "replay", "Publish readings from a file or folder."),
+        CommandEntry("replay", "replay", "Publish readings from files or folders."),
         CommandEntry("sources", "sources", "List announced sources, or gaps in their coverage."),
         CommandEntry("condition", "condition", "Define virtual sensors and alarms that the cluster runs."),
         CommandEntry("alarm", "alarm", "List, acknowledge and mute alarms."),

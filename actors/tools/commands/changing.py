@@ -10,7 +10,7 @@ CHANGING: dict[str, str | None] = {
     **{f"condition {name}": None for name in ("define", "remove", "retire")},
     **{f"clients {name}": None for name in ("disconnect", "delete")},
     **{f"alarm {name}": None for name in ("acknowledge", "mute", "unmute")},
-    **{f"pipeline {name}": None for name in ("run", "rebuild", "erase")},
+    **{f"pipeline {name}": None for name in ("run", "rebuild", "erase", "import")},
     **dict.fromkeys(("user set", "sink prune", "sink reload", "dead-letters resend", "output compact")),
     "sink phones": "ids",
     "edge refused": "retry",
