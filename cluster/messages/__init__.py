@@ -27,7 +27,7 @@
     users           distribution of users and permissions
     reload          distribution of a reloaded configuration
     conditions      distribution and control of defined conditions
-    erasures        the request to erase devices; import it from its module
+    erasures        the request to erase devices
     groups          the members and partitions of worker groups
     events          the inputs of state machines
     instructions    their outputs
@@ -71,6 +71,7 @@ from cluster.messages.conditions import RetireDevice as RetireDevice
 from cluster.messages.conditions import StartCondition as StartCondition
 from cluster.messages.conditions import definition_warning as definition_warning
 from cluster.messages.conditions import restart_warning as restart_warning
+from cluster.messages.erasures import ErasureRequest as ErasureRequest
 from cluster.messages.events import DISK_FULL as DISK_FULL
 from cluster.messages.events import DISK_HUNG as DISK_HUNG
 from cluster.messages.events import DISK_SLOW as DISK_SLOW

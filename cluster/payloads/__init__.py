@@ -27,4 +27,5 @@ value is recorded for the log and the console. See docs/reference/payloads.md.
     unread           counters, log lines and samples of what filters cannot see, and the setting that would help
     device_messages  decides whether a message is a reading, and which device it belongs to
     reading_time     decides when a reading was taken
+    erasures         decides whether a publication is erased
 """
