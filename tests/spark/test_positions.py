@@ -3,7 +3,8 @@
 from itertools import product
 
 from cluster.language.geo import is_position
-from cluster.spark import distance, number, read
+from cluster.spark import distance, read
+from cluster.spark.attributes import sent_number
 from cluster.spark.places import position
 from tests.support.output.rows import append, make_row
 from tests.support.rules.cases import Case, Reading, check
@@ -17,7 +18,7 @@ PAIRS = [
 def test_positions_and_distances_are_those_of_a_rule(spark, tmp_path):
     readings = [dict(zip("abcd", (*one, *other), strict=True)) for one, other in product(PAIRS, PAIRS)]
     append(tmp_path, 0, [make_row(place, one) for place, one in enumerate(readings)])
-    a, b, c, d = map(number, "abcd")
+    a, b, c, d = map(sent_number, "abcd")  # `number` would also convert text, which a rule does not
     columns = *position("a", "b"), distance(a, b, c, d), distance(0, 0, c, d)
     rows = sorted(read(spark, str(tmp_path), native=True).select("offset", *columns).collect())
     given = [(one["a"], one["b"]) for one in readings]
