@@ -27,7 +27,12 @@ START_US = 1_735_689_600_000_000  # 2025-01-01
 @pytest.fixture
 def _closing_batch(spark: SparkSession) -> Iterator[None]:
     """Restore Spark's defaults, with which the example's last batch writes the closed windows."""
-    spark.conf.unset("spark.sql.streaming.statefulOperator.allowMultiple")  # the tests of `exceedances` set it
+    initial = spark.newSession().conf.getAll
+    for name, value in spark.conf.getAll.items():  # earlier tests of jobs and pipelines have changed some
+        if name not in initial and spark.conf.isModifiable(name):
+            spark.conf.unset(name)
+        elif name in initial and value != initial[name]:
+            spark.conf.set(name, initial[name])
     spark.conf.set("spark.sql.streaming.noDataMicroBatches.enabled", "true")
     yield
     spark.conf.set("spark.sql.streaming.noDataMicroBatches.enabled", "false")
