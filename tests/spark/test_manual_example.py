@@ -25,14 +25,11 @@ START_US = 1_735_689_600_000_000  # 2025-01-01
 
 
 @pytest.fixture
-def _closing_batch(spark: SparkSession) -> Iterator[None]:
+def _closing_batch(spark: SparkSession, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Restore Spark's defaults, with which the example's last batch writes the closed windows."""
-    initial = spark.newSession().conf.getAll
-    for name, value in spark.conf.getAll.items():  # earlier tests of jobs and pipelines have changed some
-        if name not in initial and spark.conf.isModifiable(name):
-            spark.conf.unset(name)
-        elif name in initial and value != initial[name]:
-            spark.conf.set(name, initial[name])
+    # In an earlier test's `foreachBatch`, `createDataFrame` makes the stream's copy of the session the active one.
+    monkeypatch.setattr(SparkSession, "_activeSession", spark)
+    spark.conf.unset("spark.sql.streaming.statefulOperator.allowMultiple")  # the tests of `exceedances` set it
     spark.conf.set("spark.sql.streaming.noDataMicroBatches.enabled", "true")
     yield
     spark.conf.set("spark.sql.streaming.noDataMicroBatches.enabled", "false")
