@@ -42,9 +42,8 @@ def csv_batches(source: CsvFile) -> Iterator[ColumnBatch]:
             if damage is not None:
                 unread = _raising(damage)
                 break
-            skipped = (
-                [] if line else list(itertools.islice(lines_of(text), source.form.data_line))
-            )  # such as the header
+            # The first piece begins with the lines before the data, such as the header.
+            skipped = [] if line else list(itertools.islice(lines_of(text), source.form.data_line))
             begin, end = sum(map(len, skipped)), _start_of_tail(text)
             if not pieces or end <= begin or reading.blocks.too_long:
                 break

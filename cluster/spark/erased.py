@@ -1,7 +1,7 @@
 """Finds the erased rows of the log, like `cluster/payloads/erasures.py`, for Spark's own Parquet reader."""
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from pyspark.sql import Column
 from pyspark.sql import functions as F
@@ -17,7 +17,7 @@ def listed_name(keys: Sequence[str]) -> Column:
 
 def is_named(erased: ErasedDevices) -> Column:
     """Return whether a row belongs to an erased device, however late it was accepted."""
-    return any_of([_is_among(listed_name(keys), untils_us) for keys, untils_us in erased.untils_us.items()])
+    return any_of([listed_name(keys).isin(list(untils_us)) for keys, untils_us in erased.untils_us.items()])
 
 
 def is_erased(erased: ErasedDevices) -> Column:
@@ -28,9 +28,5 @@ def is_erased(erased: ErasedDevices) -> Column:
         name = listed_name(keys)
         # Spark searches a map entry by entry, so a hash set first rules out the other devices.
         until_us = F.try_element_at(F.from_json(F.lit(json.dumps(untils_us)), "map<string,long>"), name)
-        conditions.append((_is_among(name, untils_us) & (accepted_us <= until_us)).eqNullSafe(True))
+        conditions.append((name.isin(list(untils_us)) & (accepted_us <= until_us)).eqNullSafe(True))
     return any_of(conditions)
-
-
-def _is_among(name: Column, devices: Iterable[str]) -> Column:
-    return name.isin(list(devices))

@@ -83,12 +83,10 @@ class Loader:
                 self._pause_after_failure()
 
     def _start_spark(self) -> SparkSession:
-        from cluster.spark.pipeline.tuning import session_settings
-        from cluster.spark.session import session
+        from cluster.spark.pipeline.tuning import pipeline_session
 
         self._keys = s3_keys(self.config)
-        master = settings_of(self.config).spark
-        return session(f"kittiwake-{self.config.name}", master=master, **session_settings(master))
+        return pipeline_session(self.config.name, settings_of(self.config).spark)
 
     def _is_usable(self, spark: SparkSession) -> bool:
         # In the driver and in each executor, Hadoop's S3 client keeps its first keys until the JVM ends.

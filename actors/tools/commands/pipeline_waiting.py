@@ -63,12 +63,8 @@ def finish(config: Config, name: str) -> TableStatus:
             time.sleep(POLL_S)
             continue
         if local_pipeline is None:
-            from cluster.spark.session import session
-
             try:
-                spark = session(
-                    f"kittiwake-{config.name}", master=settings.spark, **tuning.session_settings(settings.spark)
-                )
+                spark = tuning.pipeline_session(config.name, settings.spark)
             except Exception as failure:  # its message may quote a token
                 raise CommandFailure(describe(failure)) from None
             permitted = OwnTables(config).permitted().settings

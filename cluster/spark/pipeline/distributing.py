@@ -5,7 +5,6 @@ aggregates, and returns only their names. That needs no shuffle, which would cos
 of a task that fails are never committed, so Spark may repeat it.
 """
 
-import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -17,7 +16,6 @@ from pyspark.sql import SparkSession
 from pyspark.sql import functions as F
 from pyspark.sql.types import BinaryType
 
-from cluster.helpers.installation import source_name
 from cluster.helpers.resources import whole_cores
 from cluster.spark.pipeline.computing import Computation, Job, Outcome, Range
 from cluster.spark.pipeline.draft import Draft
@@ -30,8 +28,6 @@ TASK_ROWS = 500_000
 """A job gets one task for each of this many rows. The driver is quicker with fewer than two tasks' rows."""
 TASKS_MAX = 8
 """Each task decodes all rows that are not sorted by key yet, so more would mostly repeat that work."""
-
-logger = logging.getLogger(source_name(__name__))
 
 
 def perform(job: Job, spark: SparkSession | None, report_progress: Callable[[], None]) -> Outcome:

@@ -61,8 +61,7 @@ def restored(
     Args:
         is_time_hidden: Whether nothing but a row's time depends on its time attribute, which may then be a number.
     """
-    present = set(rows.columns)
-    attributes = Layout({name: columns[name] for name in columns if name in present}, state.sources).by_attribute
+    attributes = _layout_of(rows, columns, state).by_attribute
     entries: dict[str, list[_Entry]] = {log_map: [] for log_map in _SQL_TYPE_OF_MAP}
     for name in (one for one in attributes if not one.startswith(DERIVED)):
         for log_map, entry in _column_entries(name, attributes[name]).items():
@@ -84,9 +83,11 @@ def restored(
 
 
 def restored_names(rows: DataFrame, columns: Columns, state: State, attributes: Collection[str]) -> list[Column]:
-    """Restore just enough of a table's rows to name their devices by these attributes, in a fraction of the time."""
-    present = set(rows.columns)
-    by_attribute = Layout({name: columns[name] for name in columns if name in present}, state.sources).by_attribute
+    """Return the columns from which a row's device name is computed: the given attributes, and the row's origin.
+
+    This is much faster than `restored`, which restores every attribute.
+    """
+    by_attribute = _layout_of(rows, columns, state).by_attribute
     maps = []
     for kind, log_map in _MAP_OF_COLUMN_TYPE.items():
         entries = []
@@ -99,6 +100,12 @@ def restored_names(rows: DataFrame, columns: Columns, state: State, attributes: 
             entries.append(f"{literal(name)}, coalesce({', '.join(values)})")
         maps.append(f"map({', '.join(entries)}) AS {log_map}")
     return [F.expr(one) for one in (*maps, *_origin_sql())]
+
+
+def _layout_of(rows: DataFrame, columns: Columns, state: State) -> Layout:
+    """Return the layout of those of a table's columns that the rows have."""
+    present = set(rows.columns)
+    return Layout({name: columns[name] for name in columns if name in present}, state.sources)
 
 
 def restored_rejected(rows: DataFrame, state: State) -> DataFrame:

@@ -4,7 +4,7 @@ from typing import Any
 
 from pyspark.sql import SparkSession
 
-from cluster.spark.session import JAVA_OPTIONS, QUERY_SETTINGS, configured
+from cluster.spark.session import JAVA_OPTIONS, QUERY_SETTINGS, configured, session
 
 INTERPRETED_ROWS = 5000
 """For up to this many rows, generating and compiling code takes longer than it saves."""
@@ -38,10 +38,12 @@ SETTINGS = QUERY_SETTINGS | {
 }
 
 
-def session_settings(master: str | None) -> dict[str, Any]:
-    if not (master or "").startswith("spark://"):
-        return SESSION
-    return SESSION | {name: value for name, value in ON_DEMAND.items() if configured(name) is None}
+def pipeline_session(cluster_name: str, master: str | None) -> SparkSession:
+    """Start the Spark session in which a cluster's pipeline runs."""
+    settings: dict[str, Any] = dict(SESSION)
+    if (master or "").startswith("spark://"):
+        settings |= {name: value for name, value in ON_DEMAND.items() if configured(name) is None}
+    return session(f"kittiwake-{cluster_name}", master=master, **settings)
 
 
 def tune(spark: SparkSession, rows: int) -> None:
