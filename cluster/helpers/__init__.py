@@ -4,7 +4,7 @@
     duration        parses durations
     units           the units of settings: durations, sizes and percentages
     timestamps      parses and formats timestamps
-    repeated_hour   tells the two passes apart when daylight saving time ends
+    repeated_hour   resolves local times in the hour that repeats when daylight saving time ends
     quantities      formats sizes, durations and counts
     log_once        logs a hint once per process
     turns           splits long work on an event loop into turns

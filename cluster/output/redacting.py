@@ -1,7 +1,7 @@
 """Replaces the erased rows of a batch with placeholders. Readers skip these, and `purging.py` stores them.
 
 A *placeholder* keeps a row's position in the log (KEPT), and is otherwise empty. Deleting the row instead would leave a
-gap in the offsets, which a check of the log or a rebuild of its manifest could not tell from a loss.
+gap in the offsets, which a check of the log or a rebuild of its manifest would report as lost rows.
 
 The first reading of a split message also stores the whole message (`wire/split.py`). If another of its readings is
 erased, the row loses that copy.

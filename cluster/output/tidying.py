@@ -136,7 +136,10 @@ class Tidying:
         return worked
 
     def purge(self, now_s: float, spare_bytes: float = math.inf) -> bool:
-        """Remove erased readings from the next few segments, and return whether any was purged. Raises as `step`."""
+        """Remove erased readings from the next few segments, and return whether any segment was purged.
+
+        Write errors raise OSError or FencedError.
+        """
         return self._purging.step(now_s, spare_bytes, lambda path: self._delete_later([path], now_s))
 
     def finish(self, keep_alive: Callable[[], None] = lambda: None) -> None:

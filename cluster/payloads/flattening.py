@@ -101,7 +101,7 @@ class Collector:
         self.names_empties = True
         """Whether to add EMPTY. The SDK adds it itself, and only if there is space."""
         self.repeated_hour: RepeatedHour | None = None
-        """The repeated hour that the attribute `time` is near, if that was a local time without a zone."""
+        """Set if the payload's `time` has no zone, and is in or near the hour that daylight saving time repeats."""
 
     def add_members(self, members: Iterable[tuple[Any, Any]], prefix: str = "", depth: int = 0) -> None:
         """Add the scalars and nested objects among these names and values, and queue the lists.

@@ -108,7 +108,7 @@ class DatedBatches:
             yield batch, seconds
 
     def remarks(self) -> Iterator[str]:
-        """Describe the first and last time, and how the times were read."""
+        """Yield messages for the user: the file's time range, and how its timestamps were interpreted."""
         return remarks_on_times(self.seen, self._passes)
 
     def _blank_times(self) -> Times:

@@ -73,9 +73,9 @@ class Times:
     is_zone_given: bool = False
     """Whether `zone` is from the user or the header, and not just the default."""
     layout: FileLayout = field(default_factory=FileLayout)
-    """The evidence for telling the two passes of a repeated hour apart."""
+    """What the survey has learnt about the file's order and series, for resolving times in a repeated hour."""
     passes: FilePasses | None = None
-    """Tells them apart, by the layout that a survey has found. None in the survey, which takes both for the first."""
+    """Resolves the times in a repeated hour. None during the survey, which puts them all into the first pass."""
     _previous: float = -math.inf  # the previous valid timestamp
 
     @property

@@ -27,7 +27,7 @@ def sent_number(name: str | Column) -> Column:
 
 
 def numeric_text(value: Column) -> Column:
-    """Convert a string column to doubles, null where it is no numeric text, or is an identifier such as "0042"."""
+    """Convert a string column to doubles. Non-numeric strings and identifiers such as "0042" become null."""
     # Spaces, signs and digits sort before ":", so most text fails early.
     return F.when((value < ":") & value.rlike(DECIMAL) & ~value.rlike(IDENTIFIER), value.cast("double"))
 

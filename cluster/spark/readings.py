@@ -117,14 +117,14 @@ def publications(rows: DataFrame, columns: ReadingColumns) -> DataFrame:
 
 
 def measured(published: DataFrame, columns: ReadingColumns, extra: Mapping[str, Column]) -> DataFrame:
-    """Return each reading of the rows of `publications`, including those that a later one replaces."""
+    """Return one row for each numeric attribute of each publication, without removing repeats or corrected values."""
     return values(published, columns, extra).where(F.col("value").isNotNull())
 
 
 def values(published: DataFrame, columns: ReadingColumns, extra: Mapping[str, Column]) -> DataFrame:
     """Return a row for each attribute that could be a reading. `value` is null for a boolean or other text."""
     named, name = F.col("strings")[columns.quantity], F.col("quantity")
-    # A table's `_rescued` cannot tell these texts from booleans.
+    # The strings "true" and "false" count as booleans, because a table's `_rescued` stores both in the same way.
     is_spelt_flag = F.coalesce(F.col("strings")[named].isin("true", "false"), F.lit(False))
     attributes = published.select(
         *("device", "time", "has_identity", *ORDER),
@@ -158,7 +158,7 @@ def _attributes() -> Column:
 
 
 def _value(types: Mapping[str, str]) -> Column:
-    """Return an element of `_attributes` as a finite double, or null if a table's numeric column would not take it."""
+    """Return an attribute's value as a finite double, or null if a table would not store it as a number."""
     name, real, integer, text = map(F.col, ("quantity", "real", "integer", "text"))
     exact = F.when(F.abs(integer) < 2**53, integer.cast("double"))
     candidates = [real, exact, F.when(~name.isin(*FALLBACKS), numeric_text(text))]

@@ -57,7 +57,7 @@ def own_time(columns: ReadingColumns) -> Column:
 
 
 def _any_time(columns: ReadingColumns, time_text: Column) -> Column:
-    """Return `own_time` for every form. `time_text` is the attribute's match of TEXT_TIME."""
+    """Parse the time attribute in any supported format. `time_text` is the part of it that matches TEXT_TIME."""
     unix_number = F.when(time_text.rlike(r"^\d{9,}(\.\d+)?$"), time_text.cast("double"))
     date_text = F.upper(time_text)
     for pattern, replacement in REWRITES:

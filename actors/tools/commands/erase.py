@@ -80,7 +80,7 @@ def erase(devices: tuple[str, ...], file: TextIO | None, config_path: str | None
 
 
 class _Report:
-    """What the command prints at its end."""
+    """The remaining copies and the failures, which `pipeline erase` lists when it has finished."""
 
     def __init__(self) -> None:
         self.copies: list[str] = []  # each place where readings may remain, and for how long

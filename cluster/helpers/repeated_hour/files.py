@@ -1,4 +1,4 @@
-"""Tells the two passes of a repeated hour apart in a file of readings.
+"""Assigns a file's readings to the first or second pass of the hour that repeats when daylight saving time ends.
 
 The result depends only on the file, so a file that is read twice gives the same times. Within a series:
 
@@ -66,9 +66,9 @@ class FileLayout:
         return self._net_steps < 0
 
     def repeats_end(self, hour: RepeatedHour) -> bool:
-        """Return whether the file repeats the end of the hour instead of its start, as in 02:00, 03:00, 03:00.
+        """Return whether the timestamp that occurs twice is the hour's end instead of its start.
 
-        Meters that stamp the end of an interval often do.
+        Meters that stamp the end of each interval often write 02:00, 03:00, 03:00 instead of 02:00, 02:00, 03:00.
         """
         at_start, at_end = self._rows_at_borders[hour.start_s], self._rows_at_borders[hour.end_s]
         return at_end > 1.5 * at_start > 0

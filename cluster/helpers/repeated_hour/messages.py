@@ -1,4 +1,4 @@
-"""Tells the two passes of a repeated hour apart in the messages of devices.
+"""Assigns devices' messages to the first or second pass of the hour that repeats when daylight saving time ends.
 
 The evidence is the series' previous time, and the time of arrival. Arrival alone would misplace a backlog, and the
 previous time alone would take a retransmission for the start of the second pass. `_is_second_pass` has the rules.

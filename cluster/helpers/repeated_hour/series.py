@@ -1,6 +1,6 @@
 """Recognises the attributes that usually name a reading's *series*: its device and its quantity.
 
-Neither a file nor a payload rule declares them, and the passes of a repeated hour are told apart within a series.
+Neither a file nor a payload rule declares them, and the passes of a repeated hour are distinguished within a series.
 """
 
 import re

@@ -29,7 +29,7 @@ Range = tuple[int, int]
 
 
 class Job(NamedTuple):
-    """What one round has to do for a table of aggregates."""
+    """The windows of one table of aggregates that a round of the pipeline must compute."""
 
     source: Source
     target: Target
@@ -39,10 +39,11 @@ class Job(NamedTuple):
     kept_from: int
     """Earlier windows have expired."""
     border: int
+    """Earlier windows may have lost rows to the retention, so they are not recomputed."""
     changes: Sequence[Change] = ()
     """The windows of these keys and moments are recomputed."""
     stale: Sequence[Range] = ()
-    """So are all windows in these ranges, until about `rows_max` rows have been read."""
+    """All windows in these ranges are recomputed too, until about `rows_max` rows have been read."""
     rows_max: int = 0
 
 

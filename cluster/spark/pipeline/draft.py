@@ -200,7 +200,7 @@ class Draft:
             self._write(pa.concat_tables(map(self._read, small)), small)
 
     def _load(self, file: DataFile, search: _Search) -> Windows:
-        """Return a file's windows of the series that are searched for."""
+        """Read a file of aggregates, and return its windows that belong to the series in `search`."""
         if not self._has_any(file, search.hashes):
             return NONE
         rows = self._read(file)

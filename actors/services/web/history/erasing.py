@@ -62,7 +62,10 @@ def delete_stations(index: HistoryIndex, attribute: str, permission: Permission,
 
 
 def _station_of(name: str, request: ErasureRequest, attribute: str, permission: Permission) -> str | None:
-    """Return the station in a name such as "acme, m7", or None if the permission shows that it is another's."""
+    """Return the station that an erased device's name refers to, such as "m7" for "acme, m7".
+
+    Return None if the name lacks `attribute`, or if `permission` does not allow receiving that device's readings.
+    """
     parts = name.split(", ", len(request.keys) - 1)
     if len(parts) < len(request.keys):
         return parts[-1] if attribute == request.keys[-1] else None
