@@ -51,6 +51,7 @@ PROPERTIES = {
     "delta.isolationLevel": "WriteSerializable",
     **dict.fromkeys(RETENTIONS, f"interval {KEPT_HOURS} hours"),
 }
+ATTEMPTS = 50
 ROW_GROUP_BYTES = 4 * 2**20
 """Readers skip whole row groups, so this is about what a query for one key and hour reads of a file."""
 
@@ -71,6 +72,14 @@ class ConflictError(SparkError):
 
     def __init__(self, name: str) -> None:
         super().__init__(f"another process has written to table {name} at the same time")
+
+
+def retried[Result](step: Callable[[], Result]) -> Result:
+    """Run a command's step again while it conflicts with the commits of a running pipeline."""
+    for _ in range(ATTEMPTS - 1):
+        with contextlib.suppress(ConflictError):
+            return step()
+    return step()
 
 
 class ForeignTableError(SparkError):

@@ -21,7 +21,7 @@ from cluster.spark.attributes import any_of
 from cluster.spark.devices import is_reading
 from cluster.spark.filters import filter_column
 from cluster.spark.pipeline.columns import FIXED, attributes_of, rebuilt, with_declared
-from cluster.spark.pipeline.delta import ConflictError, Table
+from cluster.spark.pipeline.delta import ConflictError, Table, retried
 from cluster.spark.pipeline.erasing import without_erased
 from cluster.spark.pipeline.files import DataFile, chunks_of, rows_in
 from cluster.spark.pipeline.loading import BatchLoader, may_have_rescued
@@ -33,7 +33,6 @@ from cluster.spark.pipeline.upkeep import adopt
 from cluster.spark.segments import copied, read_ranges, replanning
 from cluster.spark.storage import SparkStorage
 
-ATTEMPTS = 50
 _IDENTITY = {"slot": "_slot", "offset": "_offset", "time_accepted": "_accepted"}
 """The columns that identify a row, as named in the log and in a table. The time separates the rows of two logs."""
 
@@ -52,17 +51,19 @@ def request_rebuild(
         raise SparkError(f"the pipeline has no table {name}; its tables are {', '.join(pipeline.tables)}")
     table, rejected = (Table(open_disk(pipeline.to), name + suffix) for suffix in ("", REJECTED_SUFFIX))
     settings = pipeline.tables[name]
-    for _ in range(ATTEMPTS):
-        with contextlib.suppress(ConflictError):  # the pipeline may be running
-            adopt(log, table, rejected, settings)
-            if cancel:
-                return table.commit(replace(table.state, rebuild=""), [])
-            if discard_history:
-                state = replace(first_state(settings, view_of(log)), is_released=table.state.is_released)
-                return table.reset(with_declared(FIXED, settings), replace(state, rebuild=row_settings(settings)))
+
+    def request() -> None:
+        adopt(log, table, rejected, settings)
+        if cancel:
+            table.commit(replace(table.state, rebuild=""), [])
+        elif discard_history:
+            state = replace(first_state(settings, view_of(log)), is_released=table.state.is_released)
+            table.reset(with_declared(FIXED, settings), replace(state, rebuild=row_settings(settings)))
+        else:
             _check_rebuildable(table, rejected)
-            return table.commit(replace(table.state, rebuild=row_settings(settings)), [])
-    raise ConflictError(name)
+            table.commit(replace(table.state, rebuild=row_settings(settings)), [])
+
+    retried(request)
 
 
 def rebuild(

@@ -8,7 +8,6 @@ its number in the file. `_slot` is IMPORT_SLOT, which no log has, so the table's
 file with the same bytes as an earlier one is skipped, because it would undo the corrections since then.
 """
 
-import contextlib
 import hashlib
 import itertools
 import secrets
@@ -32,10 +31,9 @@ from cluster.readings.formats import InputFile
 from cluster.readings.source import ReadingsError, ReadingsReport, naming
 from cluster.readings.table_form import TableOptions
 from cluster.readings.times import HEAD_READINGS
-from cluster.spark.pipeline.delta import ConflictError, Table
+from cluster.spark.pipeline.delta import Table, retried
 from cluster.spark.pipeline.ledger import Ledger, is_missing, read_ledger, remove_parts, with_ledger
 from cluster.spark.pipeline.parts import Origin, PartWriter, with_time
-from cluster.spark.pipeline.rebuilding import ATTEMPTS
 from cluster.spark.pipeline.state import Imports
 from cluster.spark.pipeline.status import check_definition
 from cluster.spark.pipeline.upkeep import adopt
@@ -107,7 +105,7 @@ def request_import(
             extended = Ledger(ledger.accepted_us | new, ledger.parts + parts, ledger.digests | digests, from_us)
             table.commit(with_ledger(table, extended), [])
 
-    known, accepted_us, digests = _retried(refresh), dict[str, int](), dict[str, str]()
+    known, accepted_us, digests = retried(refresh), dict[str, int](), dict[str, str]()
     latest_us = max(known.accepted_us.values(), default=0)
     try:
         for file in files:
@@ -127,15 +125,8 @@ def request_import(
     except BaseException:
         remove_parts(table, writer.parts)
         raise
-    _retried(commit)
+    retried(commit)
     return table.state.imports
-
-
-def _retried[Result](step: Callable[[], Result]) -> Result:
-    for _ in range(ATTEMPTS - 1):
-        with contextlib.suppress(ConflictError):  # the pipeline may be running
-            return step()
-    return step()
 
 
 def _digest(file: InputFile) -> str:
