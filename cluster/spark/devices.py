@@ -21,9 +21,9 @@ def is_reading() -> Column:
     return message_kind() == READING
 
 
-def name_part(name: str) -> Column:
+def name_part(name: str, *, may_be_number: bool = True) -> Column:
     """Return an attribute as text, or else the value that a side topic implies for it."""
-    attribute = text(F.lit(name))
+    attribute = text(F.lit(name)) if may_be_number else F.col("strings")[name]
     return F.coalesce(F.when(attribute != "", attribute), _about(f"names['{name}']"), attribute)
 
 

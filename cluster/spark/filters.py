@@ -7,7 +7,7 @@ Spark's own comparison of an integer with a double would round the integer.
 
 import math
 import operator
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
@@ -56,7 +56,7 @@ def filter_column(filter: str | Filter, rows: DataFrame) -> Column:
     asked = F.lit(bool(asking))
     if 0 < len(asking) < len(parsed.normal_form):
         asked = truth(tree_of_normal(asking) or tree.EVERYTHING, rows)
-    is_record = (publisher == SERVER_CLIENT_ID) & any_of([_exists(_stored(one)) for one in sorted(RECORD_ATTRIBUTES)])
+    is_record = (publisher == SERVER_CLIENT_ID) & _has_any(sorted(RECORD_ATTRIBUTES))
     is_private = publisher.startswith(PUBLISHER_PREFIX + SHARED_PREFIX) | is_record
     return _is_true(truth(parsed.tree, rows) & ~is_private & (~publisher.startswith(PUBLISHER_PREFIX) | asked))
 
@@ -141,6 +141,12 @@ def _is_of(of: _Value, kind: str) -> Column:
 
 def _exists(of: _Value) -> Column:
     return any_of([*(_is_of(of, kind) for kind in _MAPS), of("nulls")])
+
+
+def _has_any(names: Sequence[str]) -> Column:
+    """Return whether a row has one of the attributes. This is slower than `_exists`, but generates far less code."""
+    own = F.concat(*(F.map_keys(column) for columns in _MAPS.values() for column in columns), F.col("nulls"))
+    return F.arrays_overlap(own, F.array(*map(F.lit, names)))
 
 
 def _integer(value: int) -> Column:

@@ -10,7 +10,7 @@ a query omits whatever the batch's *shape* rules out: its attributes, and which 
 """
 
 from collections.abc import Collection, Sequence
-from functools import cache
+from functools import cache, partial
 from typing import NamedTuple
 
 from pyspark.sql import Column, DataFrame, SparkSession
@@ -83,10 +83,7 @@ class Converter:
         self._is_reading = is_reading()
         labels = [name for name, kind in self._declared.items() if kind == "string"]
         self._text_aliases = {name: f"label{place}" for place, name in enumerate(labels)}  # temporary column names
-        self._text_values = {  # the expression for each of those columns
-            alias: name_part(name) if name in table.keys else text(F.lit(name))
-            for name, alias in self._text_aliases.items()
-        }
+        self._label = cache(partial(_label, table))
         naming = dict.fromkeys((*table.keys, *FALLBACKS))  # the attributes that can name a device
         self._name_parts = F.create_map(*(part for name in naming for part in (F.lit(name), name_part(name))))
         self._reading, self._device_time = reading, own_time(reading)
@@ -183,15 +180,16 @@ class Converter:
 
     def _with_time_and_texts(self, rows: DataFrame, shape: Shape, is_trial: bool) -> DataFrame:
         """Add the row's time, the device's `own` time if the shape has one, and the declared text columns."""
-        own, name, texts = "timestamp(NULL)", literal(self.table.time), self._text_values
+        own, name = "timestamp(NULL)", literal(self.table.time)
         if maps := shape.get(self.table.time):
             number = _coalesce([f"double({one}[{name}])" for one in ("numbers", "integers") if one in maps], "double")
             string = _coalesce([f"strings[{name}]"] if "strings" in maps else [])
             rows = rows.withColumn("own", self._fast_device_time(number, string) if is_trial else self._device_time)
             rows, own = in_zone(rows, self._reading) if self._may_have_local_times(shape) else rows, "own"
-        needs_conversion = any(shape.get(one, set()) & {"numbers", "integers"} for one in self._text_aliases)
-        if CONTENT not in shape and not needs_conversion:
-            texts = {alias: F.expr(f"strings[{literal(one)}]") for one, alias in self._text_aliases.items()}
+        texts = {
+            alias: self._label(one, bool(shape.get(one, set()) & {"numbers", "integers"}), CONTENT in shape)
+            for one, alias in self._text_aliases.items()
+        }
         return rows.withColumns({TIME: self._event_time(own, not shape.keys().isdisjoint(STAMPS)), **texts})
 
     def _may_have_local_times(self, shape: Shape) -> bool:
@@ -255,6 +253,13 @@ def shape_of(rows: DataFrame, table: TableSettings, *, is_sample: bool = False) 
     for name, index, _ in sorted(rows.collect(), key=lambda one: (one["at"] or 0, one["name"])):
         shape.setdefault(name, set()).update({[*MAPS][index]} if index < len(MAPS) else {"strings", NUMERALS})
     return shape
+
+
+def _label(table: TableSettings, name: str, may_be_number: bool, has_content: bool) -> Column:
+    """Return the value of a declared text column. A key may also come from a side topic, which the content names."""
+    if name in table.keys and has_content:
+        return name_part(name, may_be_number=may_be_number)
+    return text(F.lit(name)) if may_be_number else F.col("strings")[name]
 
 
 def _origin(batch: int) -> dict[str, str]:
