@@ -79,10 +79,10 @@ def update(
 
 def erase(target: Table, keys: Collection[str]) -> int:
     """Delete all windows of some keys, also those whose rows have expired, and return their number."""
-    state, old = _mark_foreign_changes(target), set(target.files())
+    state = _mark_foreign_changes(target)
     draft = Draft(Target(target, target.files(), target.version), Grid("1d", "UTC"))
-    count, new = draft.delete(Keys().among(keys)), set(draft.files)
-    _commit(target, state, list(new - old), list(old - new), draft.replaced)
+    count = draft.delete(Keys().among(keys))
+    _commit(target, state, draft.added, draft.removed, draft.replaced)
     return count
 
 

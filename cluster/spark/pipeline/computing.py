@@ -77,8 +77,7 @@ class Computation:
             for _ in self._recompute(low, high, self._keys.among(change.keys)):
                 pass
         stale = self._recompute_stale()
-        old, new = set(job.target.files), set(draft.files)
-        return Outcome(list(new - old), list(old - new), draft.replaced, stale, self._ignored)
+        return Outcome(draft.added, draft.removed, draft.replaced, stale, self._ignored)
 
     @np.errstate(all="ignore")
     def deleted_until(self) -> int | None:

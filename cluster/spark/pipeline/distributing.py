@@ -79,7 +79,7 @@ def _combined(job: Job, ranges: Sequence[Keys], outcomes: Sequence[Outcome]) -> 
         if others := [keys for keys, own in zip(ranges, removed_by_task, strict=True) if file not in own]:
             kept.keep(file, others)
     return Outcome(
-        added=[*kept.files[len(job.target.files) :], *(file for one in outcomes for file in one.added)],
+        added=[*kept.added, *(file for one in outcomes for file in one.added)],
         removed=removed,
         replaced=_coalesced([span for one in outcomes for span in one.replaced]),
         stale=_coalesced([span for one in outcomes for span in one.stale]),

@@ -54,6 +54,7 @@ class Draft:
 
     def __init__(self, target: Target, grid: Grid, keys: Keys | None = None, *, expires: bool = False) -> None:
         self.files = list(target.files)
+        self._stored_files = set(target.files)
         self.series = Series()
         self.replaced: list[tuple[int, int]] = []  # the time ranges with changes that no row's `version` shows
         self._folder, self._version = target.folder, target.version + 1
@@ -64,6 +65,14 @@ class Draft:
         known = _series_in.get(table, {})
         self._series_in = _series_in[table] = {one.path: known[one.path] for one in self.files if one.path in known}
 
+    @property
+    def added(self) -> list[DataFile]:
+        return [one for one in self.files if one not in self._stored_files]
+
+    @property
+    def removed(self) -> list[DataFile]:
+        return list(self._stored_files.difference(self.files))
+
     def find(self, wanted: Windows) -> Windows:
         search = _Search(self.series, wanted)
         found = union(*(self._load(one, search) for one in self._files_with(wanted)))
@@ -71,7 +80,7 @@ class Draft:
 
     def between(self, low: int, high: int, keys: Keys) -> Iterator[Windows]:
         """Yield the windows that start in a range of time, one file at a time."""
-        for file in [one for one in self.files if one.first_us < high and low <= one.last_us]:
+        for file in self._files_between(low, high):
             rows = self._read(file)
             starts = integers(rows[START])
             rows = rows.filter((low <= starts) & (starts < high) & keys.select(rows["key"]))
@@ -80,7 +89,7 @@ class Draft:
     def starts_between(self, low: int, high: int) -> Integers:
         """Return the periods in a range of time that have a window of any key, also of those outside this draft."""
         starts = NONE[START]
-        for file in (one for one in self.files if one.first_us < high and low <= one.last_us):
+        for file in self._files_between(low, high):
             starts = np.union1d(starts, integers(self._read_names(file)[START]))
         return starts[(low <= starts) & (starts < high)]
 
@@ -171,6 +180,9 @@ class Draft:
         if len(starts):
             self.replaced.append((int(starts.min()), int(starts.max())))
 
+    def _files_between(self, low: int, high: int) -> list[DataFile]:
+        return [one for one in self.files if one.first_us < high and low <= one.last_us]
+
     def _files_with(self, windows: Windows) -> list[DataFile]:
         return files.with_windows(self.files, np.unique(windows[START]).tolist())
 
@@ -212,9 +224,12 @@ class Draft:
 
     def _has_any(self, file: DataFile, hashes: Integers) -> bool:
         if file.path not in self._series_in:
-            names = self._read_names(file)
-            self._series_in[file.path] = np.unique(_hashes(names["key"], names["quantity"]))
+            self._note_series(file, self._read_names(file))
         return bool(is_in(hashes, self._series_in[file.path]).any())
+
+    def _note_series(self, file: DataFile, rows: pa.Table) -> None:
+        series = rows.group_by(["key", "quantity"], use_threads=False).aggregate([])
+        self._series_in[file.path] = np.sort(_hashes(series["key"], series["quantity"]))
 
     def _read_names(self, file: DataFile) -> pa.Table:
         with self._folder.open(file) as parquet:
@@ -235,7 +250,9 @@ class Draft:
         self.files = [one for one in self.files if one not in replaced]
         if count := math.ceil(len(rows) / min(rows_max, files.AGGREGATE_FILE_ROWS)):
             size = math.ceil(len(rows) / count)
-            self.files += [self._folder.write_arrow(rows.slice(first, size)) for first in range(0, len(rows), size)]
+            for part in (rows.slice(first, size) for first in range(0, len(rows), size)):
+                self.files.append(file := self._folder.write_arrow(part))
+                self._note_series(file, part)
 
 
 class _Search:

@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 
 from cluster.config.pipeline import TableSettings
 from cluster.payloads.device_messages import FALLBACKS, device_name
-from cluster.spark.pipeline.arrays import ARROW_TYPES, Integers, distinct, integers, run_starts
+from cluster.spark.pipeline.arrays import ARROW_TYPES, Integers, distinct, integers, run_lengths, run_starts
 from cluster.spark.pipeline.columns import ACCEPTED_ORDER, BATCH, RESCUED, TIME, Columns
 from cluster.spark.pipeline.files import DataFile
 from cluster.spark.pipeline.folder import Folder
@@ -180,9 +180,7 @@ class Scanner:
         attributes = [name for name in rows.column_names if name not in (TIME, *ACCEPTED_ORDER)]
         values = sum(len(rows) - rows[name].null_count for name in attributes)
         part_rows = max(len(rows) * PART_VALUES // max(values, len(rows)), 1)
-        window_firsts = np.flatnonzero(run_starts(keys, starts[order]))
-        cuts = window_firsts[run_starts(window_firsts // part_rows)]
-        for first, stop in pairwise([*cuts.tolist(), len(rows)]):
+        for first, stop in pairwise([*_cuts(keys, starts[order], part_rows).tolist(), len(rows)]):
             at = order[first:stop]
             part = _SortedRows(keys[first:stop], starts[at], times[at], identities[first:stop])
             if (readings := self._readings(rows.take(at), part)) is not None:
@@ -222,6 +220,18 @@ class Scanner:
         is_first = run_starts(keys, quantity_numbers)
         series = self.series.number(keys[is_first], quantity_numbers[is_first])[np.cumsum(is_first) - 1]
         return Readings(series, part.starts[at], part.times[at], np.concatenate(values))
+
+
+def _cuts(keys: Integers, starts: Integers, part_rows: int) -> Integers:
+    """Return the first of the sorted rows in each part.
+
+    Only a key with more rows than a part is divided, between two windows. The next part must then read the windows that
+    this one has written, as their neighbours.
+    """
+    is_new_key = run_starts(keys)
+    key_rows = run_lengths(np.flatnonzero(is_new_key), len(keys))
+    candidates = np.flatnonzero(is_new_key | (np.repeat(key_rows > part_rows, key_rows) & run_starts(starts)))
+    return candidates[run_starts(candidates // part_rows)]
 
 
 class _SortedRows(NamedTuple):
