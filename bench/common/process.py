@@ -4,8 +4,9 @@ import asyncio
 import contextlib
 import os
 import socket
+import subprocess
 import time
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -77,6 +78,21 @@ def process_tree(root: int) -> list[int]:
 def tree_cpu_s(root: int) -> float:
     """Return the CPU time of a process and all its descendants, including those that have ended."""
     return sum(int(ticks) for pid in process_tree(root) for ticks in _stat(pid)[11:15]) / _TICKS_PER_S
+
+
+def command_cpu_s(words: Sequence[str], **options: Any) -> float:
+    """Run a command, and return the CPU time of its process tree. `options` are those of `subprocess.Popen`.
+
+    This polls, because PySpark never waits for its JVM, whose time would thus be missing at the end.
+    """
+    used_s = 0.0
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL, **options) as process:
+        while process.poll() is None:
+            used_s = max(used_s, tree_cpu_s(process.pid))
+            time.sleep(0.2)
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, words)
+    return used_s
 
 
 def slice_pids(status: Mapping[str, Any]) -> dict[str, int]:

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import resource
 import select
 import signal
 import subprocess
@@ -15,7 +14,7 @@ import duckdb
 from deltalake import DeltaTable
 
 from bench.common.brokers import THIS_CHECKOUT, inside, kittiwake_of
-from bench.common.process import cpu_s, tree_cpu_s
+from bench.common.process import command_cpu_s, cpu_s, tree_cpu_s
 from bench.spark.meters import KEY
 from cluster.output.disk import LocalDisk
 from cluster.output.identity import ensure_id
@@ -92,17 +91,7 @@ class Lake:
     def command(self, *arguments: object) -> float:
         """Run `kittiwake pipeline` with these arguments, and return its CPU time, including the start of Spark."""
         words = [*kittiwake_of(self._checkout), "pipeline", *map(str, arguments), "--config", str(self._config)]
-        # The JVM ends after the command, so nothing waits for it. It is measured while it runs.
-        before, used_s = resource.getrusage(resource.RUSAGE_CHILDREN), 0.0
-        with subprocess.Popen(words, stdout=subprocess.DEVNULL, **inside(self._checkout)) as process:
-            while process.poll() is None:
-                used_s = max(used_s, tree_cpu_s(process.pid))
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    process.wait(0.2)
-        if process.returncode:
-            raise subprocess.CalledProcessError(process.returncode, words)
-        after = resource.getrusage(resource.RUSAGE_CHILDREN)
-        return max(used_s, after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime)
+        return command_cpu_s(words, **inside(self._checkout))
 
     def query(self, suffix: str, statement: str) -> list[tuple[Any, ...]]:
         """Run SQL in DuckDB, in which `t` is the table of rows, or with a suffix such as `_1d` its aggregates."""

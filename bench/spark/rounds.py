@@ -5,26 +5,27 @@ rebuild first. This file also runs with the packages and the Python of the relea
 """
 
 import sys
+from importlib import import_module
+from importlib.util import find_spec
 
-from actors.services.pipeline.loader import Loader
-from actors.services.pipeline.places import log_of, settings_of
 from cluster.config import load_config
 from cluster.spark.pipeline.rebuilding import request_rebuild
 from cluster.spark.pipeline.rounds import Pipeline
 
 FAILURES_MAX = 3
 """A round may fail when a Spark worker is killed, and the next one repeats its work."""
+SHELL = "actors.services.pipeline" if find_spec("actors.services") else "actors.pipeline"  # the baseline has the second
 
 
 def main(path: str) -> None:
-    config = load_config(path)
-    settings = settings_of(config)
-    spark = Loader(config, lambda: None)._start_spark()  # with the settings of the pipeline's own process
-    pipeline = Pipeline(spark, log_of(config), settings)
+    config, places, loader = load_config(path), import_module(f"{SHELL}.places"), import_module(f"{SHELL}.loader")
+    settings = places.settings_of(config)
+    spark = loader.Loader(config, lambda: None)._start_spark()  # with the settings of the pipeline's own process
+    pipeline = Pipeline(spark, places.log_of(config), settings)
     print("started", flush=True)
     for line in sys.stdin:
         if line.strip() == "rebuild":
-            request_rebuild(log_of(config), settings, *settings.tables)
+            request_rebuild(places.log_of(config), settings, *settings.tables)
         errors = []
         while (status := pipeline.run_round()[0]).error or status.lag_rows or status.aggregates_lag_s or status.task:
             errors += [status.error] if status.error else []

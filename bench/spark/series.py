@@ -9,10 +9,8 @@ attributes and their types, and assumes that no reading is repeated. Both must g
 import argparse
 import json
 import statistics
-import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 from typing import Any
 
@@ -20,11 +18,10 @@ import duckdb
 
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
-from bench.common.process import tree_cpu_s
+from bench.common.process import command_cpu_s
 from bench.spark import meters
 
 ROOT = Path(__file__).parents[2]
-POLL_S = 0.2
 TIMEZONE = "Europe/Madrid"
 TABLES = {"series_hours": "start", "series_days": "day"}
 """The tables of both sides, with the column that names their window."""
@@ -39,15 +36,7 @@ def commands(log: Path, work: Path) -> dict[str, list[object]]:
 
 
 def cpu_s_of(words: list[object]) -> float:
-    """Run a module, and return the CPU time of its process tree. This polls, as PySpark never waits for its JVM."""
-    used_s = 0.0
-    with subprocess.Popen([sys.executable, "-m", *map(str, words)], cwd=ROOT, stdout=subprocess.DEVNULL) as process:
-        while process.poll() is None:
-            used_s = max(used_s, tree_cpu_s(process.pid))
-            time.sleep(POLL_S)
-    if process.returncode:
-        raise RuntimeError(f"{words[0]} ended with status {process.returncode}")
-    return used_s
+    return command_cpu_s([sys.executable, "-m", *map(str, words)], cwd=ROOT)
 
 
 def equal_windows(work: Path) -> int:
