@@ -39,6 +39,7 @@ class TextDecoder:
             self._decoder = codecs.getincrementaldecoder(self._encoding)()
         except (LookupError, ValueError) as error:
             raise EncodingError(f"{source}: unknown encoding {encoding!r}; {remedy}") from error
+        self._is_utf_8 = codecs.lookup(self._encoding).name.startswith("utf-8")
 
     def decode(self, chunk: bytes, *, is_last: bool) -> str:
         """Return the text of the next chunk. Unless it is the last, it may end within a character.
@@ -46,6 +47,8 @@ class TextDecoder:
         Raises:
             EncodingError: The bytes are invalid. The message has the file, the line and the remedy.
         """
+        if self._is_at_start and chunk.startswith(codecs.BOM_UTF8) and not self._is_utf_8:
+            raise self._error("it has the byte order mark of UTF-8, so read it without naming an encoding")
         state = self._decoder.getstate()
         try:
             text = self._decoder.decode(chunk, is_last)
@@ -70,10 +73,10 @@ class TextDecoder:
             self._carriage_returns += text.count("\r")
         return text
 
-    def _error(self) -> EncodingError:
+    def _error(self, remedy: str = "") -> EncodingError:
         line = 1 + (self._line_feeds or self._carriage_returns)
         where = f"{self._source}:{line}" if self._source else f"line {line}"
-        return EncodingError(f"{where}: not {self._encoding} text; {self._remedy}")
+        return EncodingError(f"{where}: not {self._encoding} text; {remedy or self._remedy}")
 
 
 def decode_text(content: bytes, source: str, remedy: str = SAVE_AS_UTF_8) -> str:

@@ -21,7 +21,7 @@ from cluster.language.normal import Value
 from cluster.payloads.degrees import degrees_of, pair_in
 from cluster.payloads.flattening import NAME_BYTES
 from cluster.payloads.positions import COORDINATES
-from cluster.readings.source import Publication, ReadingsError
+from cluster.readings.source import ENCODING_SCOPE, Publication, ReadingsError
 from cluster.readings.table_form import TableOptions
 from cluster.readings.tabular import CsvFile
 
@@ -56,7 +56,7 @@ def with_devices(config: Config) -> Config:
     except ReadingsError as error:
         # The table reader suggests the options of `kittiwake replay`.
         text = re.sub(r"--decimal (.)", r'mqtt.devices.decimal: "\1"', str(error))
-        text = text.replace("--encoding", "`devices: {file: FILE, encoding: NAME}`")
+        text = text.removesuffix(ENCODING_SCOPE).replace("--encoding", "`devices: {file: FILE, encoding: NAME}`")
         text = re.sub(r"(, or say that these are names:|;) --names-in-line.*", "", text)
         raise ConfigError(f"mqtt.devices: {text}") from error
     return replace(config, mqtt=replace(config.mqtt, devices=devices))

@@ -5,6 +5,7 @@ import itertools
 import re
 import sys
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote
@@ -37,6 +38,8 @@ class InputFile(NamedTuple):
     format: str
     partition: Mapping[str, Value] = {}
     """For Parquet, the attributes in the names of its folders, such as `meter=m7`."""
+    is_one_of_several: bool = False
+    """Whether it is listed with other files, for which the user's options may be meant."""
 
     @property
     def name(self) -> str:
@@ -44,11 +47,11 @@ class InputFile(NamedTuple):
 
     def open(self, table: TableOptions | None = None) -> Readings:
         """Raises ReadingsError if the file is not in its format or encoding."""
-        encoding = None if table is None else table.encoding
+        table = replace(table or TableOptions(), is_shared=self.is_one_of_several)
         if self.format == "madrid":
-            return MadridYear(self.path, encoding)
+            return MadridYear(self.path, table.encoding)
         if self.format != "parquet":
-            return CsvFile(self.path, table) if self.format == "csv" else JsonLinesFile(self.path, encoding)
+            return CsvFile(self.path, table) if self.format == "csv" else JsonLinesFile(self.path, table.encoding)
         if not self.path.is_file():
             raise ReadingsError(f"{self.name}: Parquet cannot be read from a pipe; save it as a file")
         try:
@@ -93,7 +96,7 @@ def list_inputs(paths: Sequence[str | Path], format: str | None = None) -> Listi
         else:
             remedy = f"specify it: --format {'|'.join(FORMATS)}"
             raise ReadingsError(f"{path}: cannot detect the format from the file name; {remedy}")
-    return listing
+    return Listing([one._replace(is_one_of_several=len(listing.files) > 1) for one in listing.files], listing.left_out)
 
 
 def open_readings(path: str | Path, format: str | None = None, table: TableOptions | None = None) -> Readings:

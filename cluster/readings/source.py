@@ -22,7 +22,10 @@ TROUBLES_KEPT = 1_000
 DAMAGED = (OSError, EOFError, zlib.error)
 """The exceptions raised by reading a truncated or corrupt file, plain or gzipped."""
 
-ENCODING_REMEDY = "save the file as UTF-8, or name its encoding with --encoding, such as cp1252, cp1250 or utf-16"
+ENCODING_SCOPE = ". The option applies to every file, so read files that are UTF-8 with a separate command"
+ENCODING_REMEDY = (
+    f"save the file as UTF-8, or name its encoding with --encoding, such as cp1252, cp1250 or utf-16{ENCODING_SCOPE}"
+)
 
 
 class ReadingsError(KittiwakeError):

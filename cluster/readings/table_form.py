@@ -78,6 +78,8 @@ class TableOptions:
     """The encoding of a file that is not UTF-8, such as `cp1250`. It also applies to formats other than CSV."""
     keep_totals: bool = False
     """Whether rows such as a final `Total` are readings."""
+    is_shared: bool = False
+    """Whether the options apply to several files. `decimal` then settles ambiguous files, but overrides no other."""
 
 
 @dataclass(slots=True)
@@ -541,33 +543,47 @@ def _decimal_mark(
     Args:
         own: The decimal marks in this column's unambiguous cells.
         file_marks: The decimal marks in the unambiguous cells of all columns.
-        semicolons: Whether the separator is `;`. That suggests decimal commas, so `1.013` next to `998` is ambiguous.
+        semicolons: Whether the separator is `;`, as in the countries that write decimal commas.
 
     Raises:
-        ReadingsError: The column is ambiguous.
+        ReadingsError: The column is ambiguous, or an option for several files contradicts this file.
     """
     # A cell such as `1,234` or `1.234` is in doubt, because its mark may separate decimals or thousands. The column's
-    # own cells decide first, then the option, and then the other columns.
+    # own cells decide first, then the option, and then the rest of the file.
     doubts = [shape for shape in ("comma_or_thousands", "point_or_thousands") if shape in evidence.counts]
     if len(own) == 1 or (own and not doubts):
         return own
-    if options.decimal is not None:
+    if options.decimal is not None and not options.is_shared:
         return options.decimal
+    implied = None if own else _implied_mark(doubts, "whole" in evidence.counts, file_marks, semicolons)
     if not doubts:
-        return file_marks.copy().pop() if len(file_marks) == 1 else "."
-    if not own and len(doubts) == 1:
-        has_point, has_integers = doubts == ["point_or_thousands"], "whole" in evidence.counts
-        # `1.234` is a decimal unless something in the file suggests decimal commas.
-        if file_marks == {"."} or (has_point and not file_marks and not (semicolons and has_integers)):
-            return "."
-        # In a file with decimal commas, `1.234` next to `980` means 1234, but `1,234` next to `980` is ambiguous.
-        if file_marks == {","} and (has_integers if has_point else not has_integers):
-            return ","
+        return implied or options.decimal or "."
     line, cell = evidence.examples[doubts[0]]
     mark = "," if "," in cell else "."
-    small, large = cell.replace(mark, "."), cell.replace(mark, "")
+    other_mark = "." if mark == "," else ","
+    meanings = {mark: cell.replace(mark, "."), other_mark: cell.replace(mark, "")}  # by decimal mark
+    if implied and options.decimal and implied != options.decimal:
+        raise ReadingsError(
+            f"{source}:{line}: {name} is {cell!r}, which is {meanings[implied]} by the form of this file, but "
+            f"{meanings[options.decimal]} with --decimal {options.decimal}. The option applies to every file, so read "
+            "this file with a command of its own"
+        )
+    if decimal := implied or options.decimal:
+        return decimal
     raise ReadingsError(
-        f"{source}:{line}: {name} is {cell!r}, which may be {small} or {large}, and nothing else in the file decides. "
-        f"Specify the decimal mark: --decimal {mark} for {small}, --decimal {'.' if mark == ',' else ','} "
-        f"for {large}"
+        f"{source}:{line}: {name} is {cell!r}, which may be {meanings[mark]} or {meanings[other_mark]}, and nothing "
+        f"else in the file decides. Specify the decimal mark: --decimal {mark} for {meanings[mark]}, "
+        f"--decimal {other_mark} for {meanings[other_mark]}"
     )
+
+
+def _implied_mark(doubts: list[str], has_integers: bool, file_marks: set[str], semicolons: bool) -> str | None:
+    """Return the decimal mark that a file implies for a column whose own cells do not show it, or None."""
+    if len(doubts) > 1 or len(file_marks) > 1:
+        return None
+    if not file_marks:  # `1.234` is a decimal, unless semicolons suggest decimal commas
+        return None if semicolons or doubts == ["comma_or_thousands"] else "."
+    if file_marks == {"."}:
+        return "."
+    # In a file with decimal commas, `1.234` next to `980` means 1234, but `1,234` next to `980` is ambiguous.
+    return "," if not doubts or has_integers == (doubts == ["point_or_thousands"]) else None

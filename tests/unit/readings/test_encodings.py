@@ -44,3 +44,18 @@ def test_the_sample_of_a_pipe_has_its_encoding():
         assert (
             list(readings.sample()) == list(readings) == [{"station": "Brno", "no2": 1}, {"station": "Plzeň", "no2": 2}]
         )
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_another_encoding_does_not_override_the_byte_order_mark_of_utf_8(tmp_path, name):
+    (path := tmp_path / name).write_bytes(FILES[name].encode("utf-8-sig"))
+    with pytest.raises(ReadingsError, match=f"{name}:1: not cp1250 text; it has the byte order mark of UTF-8"):
+        open_readings(path, table=TableOptions(encoding="cp1250"))
+    assert list(open_readings(path, table=TableOptions(encoding="utf8")))[-1]["station"] == "Plzeň"
+
+
+def test_the_error_warns_that_the_option_applies_to_a_whole_folder(tmp_path):
+    for encoding in ("cp1250", "utf-8"):
+        (tmp_path / f"{encoding}.csv").write_bytes(FILES["a.csv"].encode(encoding))
+    with pytest.raises(ReadingsError, match=r"cp1250\.csv:3: .* read files that are UTF-8 with a separate command"):
+        open_readings(tmp_path)

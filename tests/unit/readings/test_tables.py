@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cluster.language import parse
-from cluster.readings import CsvFile, ReadingsError, TableOptions
+from cluster.readings import CsvFile, ReadingsError, TableOptions, open_readings
 from cluster.readings.cells import Column, ColumnKind, Evidence, Odd, kind_of
 from cluster.readings.contents import BLOCK_BYTES, LINE_BYTES_MAX, SAMPLE_BYTES
 
@@ -229,6 +229,7 @@ def test_tables_as_people_save_them(tmp_path: Path, name: str) -> None:
         ("45,18,2026\n46,19,2027\n", {}, "no names: line 1 holds data"),
         ("time,lat,lon\n1767261600,40,41,-3,70\n", {}, "line 1 has 3 names, and line 2 has 5 fields"),
         ("tag;hpa\nmo;1.013\ndi;998\n", {}, r"hpa is '1.013'"),
+        ("tag;kwh\nmo;12.345\ndi;12.346\n", {}, r"kwh is '12.345'.*--decimal \. for 12.345, --decimal , for 12345"),
         (b"PK\x03\x04\0\0", {}, "a workbook or another ZIP file"),
         ("a,b,a\n1,2,3\n", {}, "two columns are called 'a', 1 and 3"),
         ("a,b\n1,2\n", {"names_in_line": 5}, "no names in line 5"),
@@ -360,3 +361,15 @@ def test_a_pipe_is_read_once_as_it_comes(tmp_path: Path) -> None:
     writer.join()
     with pytest.raises(ReadingsError, match="a pipe can be read once"):
         next(iter(readings))
+
+
+@pytest.mark.parametrize("text", ["id,kwh\nm1,100.125\n", "id\tkwh\nm1\t100.125\n", "id;kwh;v\nm1;100.125;0.5\n"])
+def test_a_decimal_mark_for_several_files_changes_no_file_that_is_clear(tmp_path: Path, text: str) -> None:
+    commas = TableOptions(decimal=",")
+    (tmp_path / "a.csv").write_text("id;kwh\nm1;12.345\n")
+    (tmp_path / "b.csv").write_text("id,kwh,n\nm1,1.125,7\nm1,1.5,8\n")
+    assert [one["kwh"] for one in open_readings(tmp_path, table=commas)] == [12345, 1.125, 1.5]
+    (tmp_path / "c.csv").write_text(text)
+    with pytest.raises(ReadingsError, match=r"c\.csv:2: kwh is '100.125', .* but 100125 with --decimal ,"):
+        open_readings(tmp_path, table=commas)
+    assert [one["kwh"] for one in open_readings(tmp_path / "c.csv", table=commas)] == [100125]
