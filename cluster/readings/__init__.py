@@ -6,6 +6,7 @@ imports, need pyarrow. See docs/reference/input-files.md.
 
     source         the source interface and its report
     values         validates and flattens attribute values
+    required       the attributes without which a reading is invalid
     formats        lists the files in paths, and opens each with the right reader
     contents       decompresses and decodes a file or pipe
     json_lines     reads JSON Lines

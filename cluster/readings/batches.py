@@ -9,6 +9,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from cluster.language.normal import Value
+from cluster.readings.required import Required
 from cluster.readings.source import Publication
 
 BATCH_CELLS: Final = 1_000_000
@@ -64,13 +65,26 @@ class ColumnBatch:
         firsts = np.flatnonzero(is_first)
         return selected.take(firsts), firsts, codes
 
+    def faults(self, required: Required) -> dict[int, str]:
+        """Return why readings are invalid, by row. An empty row is no reading."""
+        if not required.groups:
+            return {}
+        combinations, _, codes = self.distinct(required.names)
+        faults = list(map(required.fault, combinations))
+        is_invalid = np.array(list(map(bool, faults)), np.bool_)[codes] & self._is_filled()
+        return {row: faults[codes[row]] for row in np.flatnonzero(is_invalid).tolist()}
+
     def without_empty_rows(self) -> ColumnBatch:
+        is_filled = self._is_filled()
+        return self if is_filled.all() else self.take(np.flatnonzero(is_filled))
+
+    def _is_filled(self) -> npt.NDArray[np.bool_]:
         is_filled = np.zeros(self.rows, np.bool_)
         for array in (*(one for arrays in self.columns.values() for one in arrays), *self.nulls.values()):
             if not array.null_count:
-                return self
+                return np.ones(self.rows, np.bool_)
             is_filled |= np.asarray(array.is_valid())
-        return self if is_filled.all() else self.take(np.flatnonzero(is_filled))
+        return is_filled
 
 
 def _codes(array: pa.Array) -> Indexes:

@@ -1,9 +1,9 @@
 """Reads a CSV file in batches of columns, with the results of `tabular.py`, but several times faster.
 
-Arrow splits the text as long as it is *ordinary*: each line is a row of the table's width, which is neither a summary
-nor a repeated header. It also parses the plain numbers. Any other cell goes through the file's `Column`, once for each
-distinct text. From the first part that is not ordinary, `tabular.py` reads the rest. It also reads every file's last
-lines, where the summaries are.
+Arrow splits the text as long as it is *ordinary*: each line is a valid row of the table's width, which is neither a
+summary nor a repeated header. It also parses the plain numbers. Any other cell goes through the file's `Column`, once
+for each distinct text. From the first part that is not ordinary, `tabular.py` reads the rest. It also reads every
+file's last lines, where the summaries are.
 """
 
 import itertools
@@ -93,7 +93,7 @@ def _ordinary_batch(text: str, lines_before: int, reading: CsvPass) -> ColumnBat
         if column is not None:
             batch.columns[column.name], odd = _converted(column, texts)
             oddities += [(row, column.name, one, count) for row, one, count in odd]
-    if any(one.reason == IS_NAME for _, _, one, _ in oddities):
+    if any(one.reason == IS_NAME for _, _, one, _ in oddities) or batch.faults(reading.required):
         return None
     for row, name, one, count in sorted(oddities, key=lambda found: found[0]):
         reading.note_cell(name, one, lines_before + row + 1, count)

@@ -14,6 +14,7 @@ from cluster.payloads.decoded import TooLargeError
 from cluster.payloads.flattening import flattened, named_values
 from cluster.payloads.splitting import is_batch, parts_of
 from cluster.readings.contents import LINE_BYTES_MAX, Contents, TextSource, lines_of
+from cluster.readings.required import Required
 from cluster.readings.source import DAMAGED, Publication, ReadingsError, ReadingsReport
 from cluster.readings.values import ValueRefused, flatten
 
@@ -29,6 +30,7 @@ class JsonLinesFile(TextSource):
         self._contents = Contents(path, encoding)
         self.report = ReadingsReport()
         self.fraction = 0.0
+        self.required = Required()
         begin = self._contents.first_part()[:LINE_BYTES_MAX].lstrip()
         is_open_list = re.match(r"\[\s*(?:\{|$)", begin) and not begin.partition("\n")[0].rstrip().endswith("]")
         if is_open_list or re.match(r"\{\s*[\r\n]", begin):
@@ -57,7 +59,7 @@ class JsonLinesFile(TextSource):
                         report.rows += 1
                         skipped: list[str] = []
                         try:
-                            publications = readings_in_line(line, skipped)
+                            publications = self._valid_readings(line, skipped)
                         except ValueRefused as error:
                             report.values += 1
                             report.trouble(name, number, str(error), unused_row=True)
@@ -72,6 +74,12 @@ class JsonLinesFile(TextSource):
             except DAMAGED as error:
                 report.record_damage(name, f"damaged, what follows line {number} is lost: {error}")
         self.fraction = 1.0
+
+    def _valid_readings(self, line: str, skipped: list[str]) -> list[Publication]:
+        readings = readings_in_line(line, skipped)
+        for fault in filter(None, map(self.required.fault, readings)):
+            raise ValueRefused(fault)
+        return readings
 
 
 def readings_in_line(line: str, skipped: list[str]) -> list[Publication]:

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
@@ -15,6 +16,7 @@ from cluster.language.normal import Value
 from cluster.language.values import PLAIN_TYPES, TICKS_PER_SECOND, plain_value
 from cluster.payloads.flattening import flattened
 from cluster.readings.batches import BATCH_CELLS, ColumnBatch, arrays_of, batch_of
+from cluster.readings.required import Required
 from cluster.readings.source import Publication, ReadingsError, ReadingsReport
 
 BATCH_BYTES = 16 << 20  # about the most that a batch has uncompressed
@@ -35,6 +37,7 @@ class ParquetFile:
         self._path, self._constants = Path(path), constants or {}
         self.report = ReadingsReport()
         self.fraction = 0.0
+        self.required = Required()
         with self._open() as file:
             names = file.schema_arrow.empty_table().flatten().column_names
         if repeated := [name for name in names if names.count(name) > 1]:
@@ -63,7 +66,7 @@ class ParquetFile:
             instants = {one.path for one in file.schema if one.physical_type == "INT96"}
             try:
                 for stored in file.iter_batches(_batch_rows(file.metadata), use_threads=False):
-                    batch = self._converted(pa.table(stored), instants, done).without_empty_rows()
+                    batch = self._valid_rows(self._converted(pa.table(stored), instants, done), done)
                     done += len(stored)
                     self.fraction = done / file.metadata.num_rows
                     report.count_taken(batch.rows)
@@ -71,6 +74,13 @@ class ParquetFile:
             except (OSError, pa.ArrowException) as error:
                 report.record_damage(self._path.name, f"damaged, what follows row {done} is lost: {error}")
         self.fraction = 1.0
+
+    def _valid_rows(self, batch: ColumnBatch, rows_before: int) -> ColumnBatch:
+        faults = batch.faults(self.required)
+        for row, fault in faults.items():
+            self.report.refuse(self._path.name, rows_before + row + 1, fault)
+        valid = batch.take(np.delete(np.arange(batch.rows), list(faults))) if faults else batch
+        return valid.without_empty_rows()
 
     def _converted(self, stored: pa.Table, instants: set[str], rows_before: int) -> ColumnBatch:
         while any(map(pa.types.is_struct, stored.schema.types)):

@@ -110,6 +110,12 @@ class ReadingsReport:
         if len(self.troubles) < TROUBLES_KEPT:
             self.troubles.append(Trouble(file, line, reason))
 
+    def refuse(self, file: str, line: int, reason: str) -> None:
+        """Count a row of one value as read, and as invalid."""
+        self.rows += 1
+        self.values += 1
+        self.trouble(file, line, reason, unused_row=True)
+
     def record_damage(self, file: str, reason: str) -> None:
         """Record that the rest of a file cannot be read."""
         self.trouble(file, 0, reason)

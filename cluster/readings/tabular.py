@@ -13,6 +13,7 @@ from typing import cast
 from cluster.readings.cells import EMPTY, IS_NAME, Odd
 from cluster.readings.contents import LINE_BYTES_MAX, Blocks, Contents, TextSource, lines_of
 from cluster.readings.json_lines import JsonLinesFile
+from cluster.readings.required import Required
 from cluster.readings.source import Publication, ReadingsReport
 from cluster.readings.table_form import TableForm, TableOptions, detect_form, is_comment
 from cluster.readings.totals import label_of
@@ -34,6 +35,7 @@ class CsvFile(TextSource):
         self._name = self._contents.name
         self.report = ReadingsReport()
         self.fraction = 0.0
+        self.required = Required()
         self.form: TableForm = detect_form(self._contents.first_part(), options, str(path))
         if self._name.lower().removesuffix(".gz").endswith(".tsv"):
             self.form.usual = "\t"
@@ -71,6 +73,7 @@ class CsvPass:
         self.blocks = blocks
         self._report = report
         self._progress = progress
+        self.required = progress.required
         self._width = len(form.columns)
         self._columns = form.columns
         self._names = [column.name for column in form.columns if column is not None]
@@ -81,7 +84,7 @@ class CsvPass:
         for rows, lines, trouble, trouble_line, damaged, is_summary in self.form.batches(unread, lines_before):
             self._progress.fraction = self.blocks.fraction
             if is_summary:
-                text = f"the row {label_of(rows[0])[:40]!r} is a summary and is left out; --keep-totals publishes it"
+                text = f"the row {label_of(rows[0])[:40]!r} is a summary and is left out; --keep-totals keeps it"
                 report.note("summary", self._file, lines[0], text)
                 continue
             if not isinstance(lines, range):  # a range means that every row has one line
@@ -115,12 +118,10 @@ class CsvPass:
                     self._report.note("joined", self._file, line - len(joined) + 1, about)
 
     def _refuse(self, line: int, reason: str) -> None:
-        self._report.rows += 1
-        self._report.values += 1
-        self._report.trouble(self._file, line, reason, unused_row=True)
+        self._report.refuse(self._file, line, reason)
 
     def _convert_columns(self, rows: list[list[str]], lines: Sequence[int]) -> Iterator[Publication] | None:
-        """Convert a batch on the fast path. Return None if a row has the wrong width or an invalid cell."""
+        """Convert a batch on the fast path. Return None if a row has the wrong width or may be invalid."""
         if not rows or lines[0] <= self.form.data_line:
             return None
         widths = set(map(len, rows))
@@ -143,11 +144,15 @@ class CsvPass:
             has_empty = has_empty or not column.empty.isdisjoint(cells)
             names.append(column.name)
             values.append(converted)
-        publications = (dict(zip(names, row, strict=True)) for row in zip(*values, strict=True))
-        if not has_empty:
-            return cast("Iterator[Publication]", publications)
-        filled = ({name: value for name, value in one.items() if value is not EMPTY} for one in publications)
-        return cast("Iterator[Publication]", filter(None, filled))
+        converted_rows = (dict(zip(names, row, strict=True)) for row in zip(*values, strict=True))
+        publications = cast("Iterator[Publication]", converted_rows)
+        if has_empty:
+            filled = ({name: value for name, value in one.items() if value is not EMPTY} for one in converted_rows)
+            publications = cast("Iterator[Publication]", filter(None, filled))
+        if not self.required.groups:
+            return publications
+        checked = list(publications)
+        return None if any(map(self.required.fault, checked)) else iter(checked)
 
     def _convert_rows(self, rows: list[list[str]], lines: Sequence[int]) -> Iterator[Publication]:
         """Convert a batch row by row (the slow path), and report invalid rows and cells."""
@@ -186,6 +191,8 @@ class CsvPass:
             publication[column.name] = value
         if odd and list(publication.items()) == [(name, name) for name in self._names]:
             return {}
+        if publication and (fault := self.required.fault(publication)):
+            raise ValueRefused(fault)
         for name, value in odd:
             if value.reason != IS_NAME:
                 self.note_cell(name, value, line)

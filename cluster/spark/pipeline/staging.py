@@ -26,10 +26,13 @@ from cluster.output.disk import open_disk
 from cluster.output.reader import Log
 from cluster.payloads.device_messages import FALLBACKS
 from cluster.payloads.reading_time import AHEAD_S, TIME
-from cluster.readings.dated_batches import DatedBatches
+from cluster.readings.dated_batches import DatedBatches, batches_of
 from cluster.readings.formats import InputFile
-from cluster.readings.source import ReadingsError, ReadingsReport, naming
+from cluster.readings.parquet import ParquetFile
+from cluster.readings.required import Required
+from cluster.readings.source import Readings, ReadingsError, ReadingsReport, naming
 from cluster.readings.table_form import TableOptions
+from cluster.readings.tabular import CsvFile, JsonLinesFile
 from cluster.readings.times import HEAD_READINGS
 from cluster.spark.pipeline.delta import Table, retried
 from cluster.spark.pipeline.ledger import Ledger, is_missing, read_ledger, remove_parts, with_ledger
@@ -168,21 +171,20 @@ def _stage(
 ) -> None:
     source = outcome.file.open(options.form)
     names = dict.fromkeys(name for one in itertools.islice(source, HEAD_READINGS) for name in one)
+    if names and table.every:
+        _require_keys(source, names, table)
     attribute = options.time_attribute or (table.time if table.time in names else TIME)
     keys = [one for one in table.keys if one in names]
     default_zone = UTC if table.timezone == "UTC" else ZoneInfo(table.timezone)
     dated = DatedBatches(source, attribute, options.order, options.zone, keys, default_zone)
     expired = 0  # the number of readings in windows that have lost their rows
     for batch, seconds in dated:
-        names |= dict.fromkeys(batch.columns)
         if seconds.max() > origin.accepted_us / 1e6 + AHEAD_S:  # the table would date the reading by its import
             raise ReadingsError("it has times over an hour in the future; for local times, use --timezone")
         if expired_us is not None and table.every:
             expired += int(((seconds * 1e6).round() < expired_us).sum())
         writer.add(origin, with_time(batch, seconds, table.time, dated.columns))
     writer.finish_file()
-    if source.report.published:
-        _check_keys(names, table)
     outcome.report = source.report
     if read_as := getattr(source, "read_as", ""):
         outcome.remarks.append(f"read as: {read_as}")
@@ -194,10 +196,18 @@ def _stage(
         )
 
 
-def _check_keys(names: Collection[str], table: TableSettings) -> None:
-    """Refuse a file that does not name its devices, whose readings would replace each other in the aggregates."""
-    has_fallback = table.fallback is not False and any(one in names for one in FALLBACKS)
-    lacking = [one for one in (table.keys[:-1] if has_fallback else table.keys) if one not in names]
-    if lacking and table.every:
-        shown = ", ".join(itertools.islice(names, 20))
-        raise ReadingsError(f"no column is called {lacking[0]!r}, which is the table's key; rename one of {shown}")
+def _require_keys(source: Readings, first_names: Collection[str], table: TableSettings) -> None:
+    """Make the readings that name no device invalid, because the aggregates would mix them under one key.
+
+    Raises:
+        ReadingsError: The whole file lacks a key.
+    """
+    fallbacks = FALLBACKS if table.fallback is not False else ()
+    required = Required((*((one,) for one in table.keys[:-1]), (table.keys[-1], *fallbacks)))
+    for group in required.groups:
+        later_names = (name for batch in batches_of(source) for name in batch.columns)
+        if not any(name in group for name in itertools.chain(first_names, later_names)):
+            shown = ", ".join(itertools.islice(first_names, 20))
+            raise ReadingsError(f"no column is called {group[0]!r}, which is the table's key; rename one of {shown}")
+    if isinstance(source, CsvFile | JsonLinesFile | ParquetFile):  # Madrid's readings all have the same attributes
+        source.required = required

@@ -1,8 +1,11 @@
 """What an import refuses, skips and warns of, before Spark loads anything."""
 
 import gzip
+import json
 from zoneinfo import ZoneInfo
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from msgspec.structs import replace
 
@@ -20,9 +23,10 @@ GROWN = EXPORT + "a,2020-01-02 12:00,2\n"
 
 
 class Importer:
-    def __init__(self, folder):
+    def __init__(self, folder, **settings):
         self.folder = folder
-        pipeline = {"to": str(folder / "lake"), "tables": {"air": {"every": ["1d"], "timezone": "Europe/Madrid"}}}
+        air = {"every": ["1d"], "timezone": "Europe/Madrid"} | settings
+        pipeline = {"to": str(folder / "lake"), "tables": {"air": air}}
         self.config = config_from({"output": {"path": str(folder / "output")}, "pipeline": pipeline})
 
     def run(self, files, **options):
@@ -100,3 +104,45 @@ def test_force_repeats_an_import_only_once_it_has_finished(importer, waiting, th
     outcomes = importer.run(files, force=True)
     assert [(one.is_loading, one.remarks == []) for one in outcomes] == [(waiting > 0, waiting > 0)] * 2
     assert importer.table.state.imports.waiting == then_waiting
+
+
+def written(rows, suffix):
+    if suffix == "csv":
+        return "".join(",".join(str(one or "") for one in row) + "\n" for row in [rows[0], *map(dict.values, rows)])
+    if suffix == "jsonl":
+        return "\n".join(map(json.dumps, rows))
+    pq.write_table(pa.Table.from_pylist(rows), sink := pa.BufferOutputStream())
+    return sink.getvalue().to_pybytes()
+
+
+@pytest.mark.parametrize("suffix", ["csv", "jsonl", "parquet"])
+@pytest.mark.parametrize(
+    ("settings", "invalid"),
+    [
+        ({}, [2, 300]),
+        ({"fallback": False}, [2, 5, 300]),
+        ({"key": ["site", "station"]}, [2, 7, 300]),
+        ({"every": []}, []),
+    ],
+)
+def test_a_reading_that_names_no_device_is_an_invalid_line(tmp_path, suffix, settings, invalid):
+    rows = [{"time": 1_700_000_000 + at, "site": "s", "station": "a", "device": None, "x": 1} for at in range(300)]
+    rows[1]["station"], rows[299]["station"], rows[6]["site"] = None, "", None
+    rows[4] |= {"station": None, "device": "d"}
+    importer = Importer(tmp_path, **settings)
+    (outcome,) = importer.run({f"a.{suffix}": written(rows, suffix)})
+    report = outcome.report
+    assert [one.line - (suffix == "csv") for one in report.troubles] == invalid
+    assert all("names no device" in one.reason for one in report.troubles)
+    assert (report.rows, report.faults, report.published) == (300, len(invalid), 300 - len(invalid))
+    assert sum(one.rows for one in ledger.read_ledger(importer.table).parts) == report.published
+
+
+@pytest.mark.parametrize("suffix", ["csv", "jsonl", "parquet"])
+def test_a_file_is_refused_only_if_all_of_it_lacks_the_key(importer, suffix):
+    rows = [{"time": 1_700_000_000 + at, "x": 1} for at in range(1002)]
+    with pytest.raises(ReadingsError, match="no column is called 'station'"):
+        importer.run({f"a.{suffix}": written(rows, suffix)})
+    rows = [one | {"station": "a" if one is rows[-1] else None} for one in rows]
+    (outcome,) = importer.run({f"a.{suffix}": written(rows, suffix)})
+    assert (outcome.report.faults, outcome.report.published) == (1001, 1)
