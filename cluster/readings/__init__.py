@@ -23,6 +23,7 @@ imports, need pyarrow. See docs/reference/input-files.md.
     madrid         reads Madrid's air-quality files
     generator      generates synthetic air-quality readings
     time_columns   finds and parses the columns with a file's timestamps
+    hour_numbers   reads the numbered hours of the days on which the clocks change
     times          detects the format and range of a file's timestamps
     dated          gives a file's readings their time in the attribute `time`
     dated_batches  does the same for batches

@@ -56,8 +56,8 @@ class DatedReadings:
         return iter(self._source) if self.surveyed is None else self._dated(self.surveyed)
 
     def _dated(self, surveyed: Times) -> Iterator[Publication]:
-        seen = self.seen = Times(surveyed.attribute, surveyed.order, surveyed.zone, surveyed.more)
-        seen.overrides_zone, self._oddities = surveyed.overrides_zone, Counter()
+        seen = self.seen = surveyed.blank()
+        self._oddities = Counter()
         seen.passes = FilePasses(surveyed.layout)
         # A table reads a time without a zone in its own zone, which need not be that of the file.
         needs_zone = surveyed.is_zone_given and surveyed.lacks_zone
@@ -97,6 +97,8 @@ def remarks_on_times(seen: Times, passes: FilePasses | None) -> Iterator[str]:
     elif seen.count:
         how = (seen.name, seen.order, f"taken as {seen.zone}" * seen.lacks_zone)
         yield f"time:    {seen.span} ({', '.join(filter(None, how))})"
+    if seen.counted:
+        yield "time:    on the days on which the clocks change, the hours are counted from midnight"
     if seen.overrides_zone:
         yield f"warning: --timezone is not used, because the header states {seen.zone}"
     if passes is not None and passes.readings:

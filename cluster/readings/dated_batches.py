@@ -2,7 +2,7 @@
 
 The rules stay in `times.py`, which is asked once for each distinct timestamp, or once for each minute if there are
 many. Only the readings near a repeated hour are looked at one by one. The file is read a second time only if it has
-such readings, or dates whose order is not obvious.
+such readings, numbered hours, or dates whose order is not obvious.
 """
 
 import copy
@@ -28,7 +28,7 @@ from cluster.readings.dated import remarks_on_times
 from cluster.readings.parquet import ParquetFile
 from cluster.readings.source import Publication, Readings, ReadingsError
 from cluster.readings.tabular import CsvFile
-from cluster.readings.time_columns import time_columns
+from cluster.readings.time_columns import has_hour_numbers, time_columns
 from cluster.readings.times import HEAD_READINGS, IGNORE, Times, possible_orders, survey_times
 
 Seconds = npt.NDArray[np.float64]
@@ -89,13 +89,14 @@ class DatedBatches:
             self.columns = time_columns(self._head, attribute)[0]
         """The attributes that hold the time."""
         self._is_whole_surveyed = False
-        if any(map(possible_orders, map(Times(self.columns[0], more=tuple(self.columns[1:])).value, self._head))):
+        stamps = map(Times(self.columns[0], more=tuple(self.columns[1:])).value, self._head)
+        if any(map(possible_orders, stamps)) or has_hour_numbers(self._head, self.columns):
             self._surveyed = self._survey_whole()
         else:
             self._surveyed = self._survey(self._head)
         if self._surveyed.is_counter(self._surveyed.last):
             raise ReadingsError(f"{self._surveyed.name} is {self._surveyed.last:.11g}, which is a count and no date")
-        self.seen = self._blank_times()
+        self.seen = self._surveyed.blank()
         """The timestamps so far, without those that were seen before."""
         self._passes: FilePasses | None = None
 
@@ -111,10 +112,6 @@ class DatedBatches:
         """Yield messages for the user: the file's time range, and how its timestamps were interpreted."""
         return remarks_on_times(self.seen, self._passes)
 
-    def _blank_times(self) -> Times:
-        found = self._surveyed
-        return Times(found.attribute, found.order, found.zone, found.more, overrides_zone=found.overrides_zone)
-
     def _survey(self, readings: Iterable[Publication]) -> Times:
         with _without_ignoring():
             return survey_times(readings, *self._asked)
@@ -128,7 +125,7 @@ class DatedBatches:
     @cached_property
     def _layout(self) -> FileLayout:
         layout = FileLayout()
-        for _, seconds, near in self._in_first_passes(copy.copy(self._source), self._blank_times()):
+        for _, seconds, near in self._in_first_passes(copy.copy(self._source), self._surveyed.blank()):
             begins_hour = np.diff(seconds // 3_600, prepend=np.inf) != 0
             for at_s in seconds[begins_hour].tolist():
                 layout.add_time(at_s)

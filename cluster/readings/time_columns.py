@@ -72,12 +72,12 @@ def time_columns(head: Sequence[Publication], attribute: str) -> tuple[list[str]
             f"{found[0]} has intervals, one of which ends at {both[1]}; export the times in ISO 8601. To ignore the "
             "times, use --time-attribute ''"
         )
-    day = found[: 3 if len(str(cells.get(found[0]))) <= 4 else 1]
+    day = _day_columns(found, cells)
     hour = next(iter(found[len(day) :]), "")
-    if (most := _largest(head, hour)) > 24 or (most >= 0 and is_guessed and not is_time_name(hour, _PARTS[3])):
+    if (most := _largest(head, hour)) > 25 or (most >= 0 and is_guessed and not is_time_name(hour, _PARTS[3])):
         raise ReadingsError(
             f"{hour} is {most}, which may be HHMM or a count; export it as a time of day, such as 09:30. For the "
-            f"dates alone, use {flag_for(day)}" + f". If it counts hours, use {flag_for(found)}" * (most in range(25))
+            f"dates alone, use {flag_for(day)}" + f". If it counts hours, use {flag_for(found)}" * (most in range(26))
         )
     # A column with AM or PM, and one with an offset, complete a time of day that has none.
     for usual, form in (("ampm|meridiem|period", r"(?i)[ap]\.?m?\.?"), (f"{_ZONE_NAME}|offset", r"[+-]\d\d:?\d\d|Z")):
@@ -86,6 +86,17 @@ def time_columns(head: Sequence[Publication], attribute: str) -> tuple[list[str]
             if ":" in text and _is_date(f"{text} {cells[name]}") and not ("offset" in usual and zone_in(str(found))):
                 found.append(name)
     return found, others
+
+
+def _day_columns(names: Sequence[str], cells: Publication) -> Sequence[str]:
+    """Return the first of a time's columns, which have its date, or its year, month and day."""
+    return names[: 3 if len(str(cells.get(names[0]))) <= 4 else 1]
+
+
+def has_hour_numbers(head: Sequence[Publication], names: Sequence[str]) -> bool:
+    """Return whether a time's columns are a day and the number of an hour."""
+    cells = first_values(head)
+    return len(names) == len(_day_columns(names, cells)) + 1 and str(cells.get(names[-1])).isdecimal()
 
 
 def _usual_columns(head: Sequence[Publication], cells: Publication, own: str) -> tuple[list[str], list[str]]:

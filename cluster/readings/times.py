@@ -16,6 +16,7 @@ from cluster.helpers.timestamps import DATE, EARLIEST, GPS_START_S, ORDERS, Orde
 from cluster.language.normal import Value
 from cluster.payloads.reading_time import AHEAD_S, COUNTER_MAX, TIME, reading_time_s
 from cluster.readings import time_columns as columns
+from cluster.readings.hour_numbers import HOUR_25, by_the_clock, counted_hours
 from cluster.readings.source import Publication, ReadingsError
 from cluster.readings.time_columns import CLOCK, DIGITS, SERIAL_DATES, joined, seconds_in_file
 
@@ -76,6 +77,8 @@ class Times:
     """What the survey has learnt about the file's order and series, for resolving times in a repeated hour."""
     passes: FilePasses | None = None
     """Resolves the times in a repeated hour. None during the survey, which puts them all into the first pass."""
+    counted: Mapping[Value, float] = field(default_factory=dict)
+    """The Unix times of the hours that the file counts instead of going by the clock; see `hour_numbers.py`."""
     _previous: float = -math.inf  # the previous valid timestamp
 
     @property
@@ -86,6 +89,12 @@ class Times:
     @property
     def span(self) -> str:
         return " to ".join(time_text(at) for at in (self.first, self.last))
+
+    def blank(self) -> Times:
+        """Return the same format without the statistics, for another pass over the source."""
+        return Times(
+            self.attribute, self.order, self.zone, self.more, overrides_zone=self.overrides_zone, counted=self.counted
+        )
 
     def is_counter(self, at: float) -> bool:
         """Return whether a timestamp counts from a start of its own, as an uptime does."""
@@ -99,6 +108,11 @@ class Times:
             number, value = self.undated
             if value is None:
                 return f"reading {number:,} has no {self.name}, unlike others; add it, or delete the row. {IGNORE}"
+            if str(value).endswith(HOUR_25):
+                return (
+                    f"{self.name} of reading {number:,} is {value!r}, but that day does not have 25 hours in "
+                    f"{self.zone}; specify the file's zone with --timezone, or correct the row. {IGNORE}"
+                )
             return (
                 f"{self.name} of reading {number:,} is {value!r}, which is no valid time; correct it, or delete the "
                 f"row. {IGNORE}"
@@ -106,8 +120,9 @@ class Times:
         if self.skipped is not None:
             number, value = self.skipped
             return (
-                f"{self.name} of reading {number:,} is {value!r}, which the clocks of {self.zone} skip; for a clock "
-                "without summer time, use a fixed zone, such as --timezone Etc/GMT-1 for UTC+1"
+                f"{self.name} of reading {number:,} is {value!r}, which the clocks of {self.zone} skip. If the file's "
+                "clock keeps one offset all year, use a fixed zone, such as --timezone Etc/GMT-1 for UTC+1. If it "
+                "follows summer time, correct that day's rows, or export the times with offsets"
             )
         if self.last > time.time() + AHEAD_S:
             return (
@@ -118,7 +133,10 @@ class Times:
 
     def value(self, publication: Publication) -> Value:
         value = publication.get(self.attribute)
-        return joined([value, *map(publication.get, self.more)]) if self.more else value
+        if not self.more:
+            return value
+        stamp = joined([value, *map(publication.get, self.more)])
+        return time_text(self.counted[stamp]) if stamp in self.counted else stamp
 
     def at(self, publication: Publication) -> float | None:
         """Return a reading's Unix time, or None if it is missing, invalid, or from a clock that was never set."""
@@ -215,8 +233,13 @@ def survey_times(
     # each timestamp is parsed in every possible order.
     rivals: dict[Order, Times] = {}
     doubtful: Value = None
-    for publication in chain(head, publications):
+    has_hour_numbers = columns.has_hour_numbers(head, names)
+    first_readings: dict[Value, int] = {}  # with hour numbers, the number of the first reading of each timestamp
+    for number, publication in enumerate(chain(head, publications), 1):
         value = times.value(publication)
+        if has_hour_numbers:
+            first_readings.setdefault(value, number)
+            value = by_the_clock(value)
         if doubtful is None and times.order is None and (orders := possible_orders(value)):
             doubtful, rivals = value, {one: replace(deepcopy(times), order=one) for one in orders}
         for one in rivals.values() if len(rivals) > 1 else (times, *rivals.values()):
@@ -227,6 +250,8 @@ def survey_times(
         times = rivals["year-first"]
     if times.readings and not times.count:
         raise _no_times(times, head, attribute)
+    if has_hour_numbers:
+        times = _with_counted_hours(times, first_readings)
     if times.order is None and times.form not in ("", "text"):
         _check_numbers(times)
     if times.lacks_zone:
@@ -239,6 +264,17 @@ def survey_times(
                 "--timezone Europe/Madrid or --timezone UTC"
             )
     return times
+
+
+def _with_counted_hours(times: Times, first_readings: Mapping[Value, int]) -> Times:
+    """Find the days whose hours are counted, and correct the survey's range and faults, which go by the clock."""
+    counted = counted_hours(first_readings, times.order, times.zone)
+    again = times.blank()
+    for stamp, number in first_readings.items():
+        again.readings = number - 1
+        again.add(time_text(counted[stamp]) if stamp in counted else stamp, {})
+    times = replace(times, counted=counted, undated=again.undated, skipped=again.skipped)
+    return replace(times, first=again.first, last=again.last) if counted else times
 
 
 def _check_other_columns(times: Times, head: list[Publication], others: list[str]) -> None:
