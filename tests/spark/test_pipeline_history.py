@@ -182,7 +182,7 @@ def test_the_command_erases_a_device_everywhere_and_for_good(lake, store_url):
     lake.publish({"station": 7, "x": 3})
     result = command(lake, "erase", "7", "--key", "station", postgres=postgres)
     assert result.exit_code == 0, result.output
-    for text in ("air: erased 2 rows", "old versions of air_rejected: 1 hour", "have left the files"):
+    for text in ("air: erased 2 rows", "old versions of air_rejected: 1 hour and", "have left the files"):
         assert text in result.output
     assert (sums(lake), sums(lake, "rooms_1d"), len(lake.rows("air_rejected"))) == ([("8", 1)], [("7", 201)], 1)
     assert copied(store_url, "air_1d") == aggregates(lake.to, "air_1d")

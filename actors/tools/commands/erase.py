@@ -1,6 +1,7 @@
 """`kittiwake pipeline erase`: deletes the readings of devices from the matched output, the cluster and the tables."""
 
 import math
+import re
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -206,6 +207,7 @@ def _report_table(config: Config, own: OwnTables, table: str, name: str, report:
     click.echo(line)
     for one in family:
         retention = one.delta.metadata().configuration.get(RETENTIONS[0], "1 week").removeprefix("interval ")
+        retention = re.sub(r"^(1 \w+)s$", r"\1", retention)  # Delta's form is "1 hours"
         report.copies.append(f"old versions of {one.name}: {retention} and 10 minutes, if the pipeline runs")
     for one in aggregates if settings.postgres else ():
         from actors.services.pipeline.postgres import PostgresCopy
