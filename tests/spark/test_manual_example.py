@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pyarrow as pa
 import pytest
 from pyspark.errors import PySparkException
@@ -14,9 +15,13 @@ from bench.spark import meters
 from cluster.config.pipeline import TableSettings
 from cluster.output.disk import LocalDisk
 from cluster.output.identity import ensure_id
+from cluster.output.reader import open_log
+from cluster.readings.formats import list_inputs
+from cluster.spark.pipeline.staging import ImportOptions, request_import
 from tests.spark.query import CAME_TOO_LATE
 from tests.spark.support import Lake
 from tests.support import manual
+from tests.support.output.pipeline_oracle import rows_of
 from tests.support.output.rows import append, make_row
 
 PAGE = "how-to/analyse-with-spark.md"
@@ -91,11 +96,42 @@ def test_the_billing_examples(spark: SparkSession, tmp_path: Path) -> None:
     ensure_id(LocalDisk(lake.log))
     lake.start(meters=TableSettings(key="meter", every=("1d",), timezone="Europe/Madrid", stamps="end"))
     lake.run()
+    # The import has another meter, a reading within the outage, and a correction.
+    imported = [("old", 1, 0), ("old", 97, 96), ("offline", 49, 161), ("good", 24, 123.5), ("good", 49, "")]
+    lines = [f"{meter},{midnight_s + hour * 3600},{kwh}" for meter, hour, kwh in imported]
+    (path := tmp_path / "old.csv").write_text("\n".join(["meter,time,kwh", *lines]))
+    files = list_inputs([path]).files
+    request_import(open_log(lake.log), lake.settings, "meters", files, ImportOptions(), lambda _: None)
+    lake.run()
     program = "\n".join(manual.blocks(manual.marked(PAGE, "billing"), "python"))
-    names = run(program, {"out/": lake.log, "lake/meters_1d": f"{lake.to}/meters_1d"})
+    names = run(program, {f"lake/{name}": f"{lake.to}/{name}" for name in ("meters", "meters_1d")})
     bills = {row.key: row for row in names["bills"].collect()}
-    assert {meter: row.is_held for meter, row in bills.items()} == {meter: meter != "good" for meter in counters}
+    assert {meter: row.is_held for meter, row in bills.items()} == {
+        meter: meter != "good" for meter in [*counters, "old"]
+    }
     assert (bills["good"].month, bills["good"].kwh) == ("2025-10", 96)
-    for meter in ("good", "offline"):
-        days = names["spread"].where(f"device = '{meter}'").orderBy("day").collect()
-        assert [(row.day.day, round(row.kwh, 9)) for row in days] == [(25, 23), (26, 25), (27, 24), (28, 24)]
+    spread = {(row.meter, row.day.day): row.kwh for row in names["spread"].collect()}
+    expected = {
+        "good": [22.5, 25.5, 24, 24],
+        "old": [23, 25, 24, 24],
+        "offline": [11 + 49 * 12 / 37, 49 * 25 / 37, 19 * 24 / 31, 19 * 7 / 31 + 17],
+    }
+    for meter, days in expected.items():
+        assert [spread[meter, day] for day in range(25, 29)] == pytest.approx(days)
+
+
+@pytest.mark.slow
+def test_a_rebuild_with_the_derived_counter_ignores_zeros(spark: SparkSession, tmp_path: Path) -> None:
+    (text,) = manual.blocks(manual.marked(PAGE, "zeros"), "yaml")
+    table = msgspec.convert(msgspec.yaml.decode(text)["pipeline"]["tables"]["meters"], TableSettings)
+    lake = Lake(spark, tmp_path)
+    values = enumerate([100, 101, 0, 0, 104])
+    lake.publish(*({"meter": "m1", "time": START_US // 10**6 + hour * 3600, "kwh": kwh} for hour, kwh in values))
+    lake.start(meters=msgspec.structs.replace(table, derive={}))
+    lake.run()
+    assert [(row["increase"], row["resets"]) for row in rows_of(lake.to, "meters_1d")] == [(105, 1)]
+    lake.start(meters=table)
+    lake.rebuild("meters")
+    lake.run()
+    assert [(row["increase"], row["resets"]) for row in rows_of(lake.to, "meters_1d")] == [(4, 0)]
+    assert [row["kwh_derived"] for row in lake.rows("meters")] == [100, 101, None, None, 104]
