@@ -287,11 +287,9 @@ class PeerMessages:
                 parts.client_moves.tick()
             case AdmitPublishers():
                 parts.publication_intake.credit.is_cluster_starting = False
-                parts.rule_runner.may_have_erased_readings = False
                 parts.wills.serve(self._table.sessions.values())
             case Serve():
                 parts.publication_intake.credit.is_cluster_starting = message.holds_publishers
-                parts.rule_runner.may_have_erased_readings = message.holds_timers
                 self._membership.cluster, parts.replays.stored = message.cluster, message.stored
                 self._membership.lineage = message.lineage
                 parts.client_moves.stay()
@@ -299,6 +297,7 @@ class PeerMessages:
                 # The restored sessions get their subscriptions and permissions before the last two calls admit clients.
                 parts.durable_sessions.register()
                 parts.receive_permissions.apply_to_restored()
+                parts.retirement.erase_in_restored_rules(message.erasures)
                 if not message.holds_publishers:
                     parts.wills.serve(self._table.sessions.values())
                 parts.retained.handover.stay()

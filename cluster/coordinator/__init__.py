@@ -57,6 +57,7 @@
     sink_rows          combines the status of a sink's queues
     mutes              keeps the mutes, and the alarms that sinks hold because of them
     pipeline           keeps the latest report of the pipeline's process
+    start_erasures     carries out the erasures that a cluster finds at its start
     start_gate         makes publishers wait until the receivers of a starting cluster are ready
     waits              finds out how long messages wait inside the broker
     slowing            reports why publishers are slowed

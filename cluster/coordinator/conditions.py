@@ -27,6 +27,7 @@ from cluster.coordinator.records import State
 from cluster.coordinator.retirements import RETIRED_KEPT, Retirements
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
+from cluster.coordinator.start_erasures import StartErasures
 from cluster.errors import RefusedError
 from cluster.health.verdict import skipped_by_condition
 from cluster.helpers.quantities import plural
@@ -50,7 +51,7 @@ from cluster.messages.conditions import (
     definition_warning,
     restart_warning,
 )
-from cluster.messages.erasures import ERASURES, ErasureRequest
+from cluster.messages.erasures import ErasureRequest
 from cluster.rules.keys import BUCKETS
 from cluster.wire.frames import Define
 
@@ -60,7 +61,7 @@ START_AGAIN_MS = 500
 class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The arguments of the `conditions` operator request."""
 
-    action: Literal["define", "replace", "remove", "list", "retire", "retired", "erase", "erased", "zones"] = "list"
+    action: Literal["define", "replace", "remove", "list", "retire", "retired", "erase", "zones"] = "list"
     name: str = ""
     text: str = ""
     of: list[str] = []
@@ -104,6 +105,7 @@ class ConditionKeeper:
         """The time of the last request to start each condition, keyed by `Definition.generation`."""
         self._renewed_ms: dict[str, int] = {}  # when each shared rule's lease was last renewed
         self._retirements = Retirements()
+        self._start_erasures = StartErasures(shared, self._retirements)
 
     def use(self, config: Config) -> None:
         """Replace the configuration from which `start` loads the conditions."""
@@ -212,17 +214,13 @@ class ConditionKeeper:
         number, erasure = command.retirement, command.erasure
         if erasure is None or not erasure.keys:
             raise RefusedError("an erasure needs devices, and the attributes that name them", code="name")
+        if self._start_erasures.includes(command.name):  # to repeat it would delete the devices' later state
+            return {"retirement": 0, "rules": 0 if self._start_erasures.is_done(command.name) else None}
         if not self._retirements.knows(number):
             number = self._retirements.start_erasure(erasure, self._shared.now_ms)
             log_change(self._shared, by, f"asked to erase {plural(len(erasure.devices), 'device')}")
             self._advance()
         return {"retirement": number, "rules": self._retirements.result(number)}
-
-    def _stop_awaiting_erasures(self) -> None:
-        awaited = self._shared.stored.awaited
-        if awaited is not None and ERASURES in awaited:
-            awaited.remove(ERASURES)
-            self._shared.persist()
 
     def _change(self, request: ConditionRequest | ConditionsCommand, definition: Definition) -> list[Definition]:
         """Apply a change to the list, and return the removed definitions. Raises RefusedError."""
@@ -248,9 +246,6 @@ class ConditionKeeper:
             return self._retire_for_operator(command, by)
         if command.action == "erase":
             return self._erase(command, by)
-        if command.action == "erased":
-            self._stop_awaiting_erasures()
-            return {}
         former = self._generation_of(command.name)
         if command.action == "remove":
             if not self._change(command, Definition(command.name)):
@@ -342,6 +337,7 @@ class ConditionKeeper:
         self._distribute()
         if self._list.by_name and self._is_cluster_ready:
             self._start_unplaced()
+        self._start_erasures.advance()
         if self._retirements.is_busy and self._is_cluster_ready:
             messages = self._retirements.advance(self._connection_points(), self._shared.now_ms)
             self._shared.out.extend(messages)

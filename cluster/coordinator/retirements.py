@@ -43,10 +43,10 @@ class Retirements:
         self._pending[number] = Retirement(RetireDevice(number, device, condition), done)
         return number
 
-    def start_erasure(self, erasure: ErasureRequest, now_ms: int) -> int:
+    def start_erasure(self, erasure: ErasureRequest, now_ms: int, done: Callable[[int], None] | None = None) -> int:
         """Begin to delete the rule state and the retained messages of erased devices. Return the request's id."""
         number = self._new_number(now_ms)
-        self._pending[number] = Retirement(RetireDevice(number, {}, "", erasure), None)
+        self._pending[number] = Retirement(RetireDevice(number, {}, "", erasure), done)
         return number
 
     def _new_number(self, now_ms: int) -> int:

@@ -21,7 +21,6 @@ from cluster.messages import (
     Spawn,
     Stop,
 )
-from cluster.messages.erasures import ERASURES
 
 
 def send_witnesses(shared: SharedState) -> None:
@@ -131,9 +130,9 @@ class Roster:
             return  # `UserDistribution` calls this again when the list arrives
         send_witnesses(self._shared)
         stored = self._shared.stored
-        holds_timers = ERASURES in (stored.awaited or ())
+        erasures = tuple(stored.erasing.values())
         serve = Serve(
-            epoch, stored.cluster, stored.stored_since, self._shared.holds_publishers, stored.lineage, holds_timers
+            epoch, stored.cluster, stored.stored_since, self._shared.holds_publishers, stored.lineage, erasures
         )
         for slot in connection_points:
             peer = Peer(CONNECTION_POINT, slot)

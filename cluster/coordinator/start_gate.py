@@ -6,9 +6,6 @@ connection points grant a publish window of zero, which holds MQTT, the SDK and 
 A receiver is ready once it has a durable subscription, whether or not its destination is up. After a restart, the
 restored queue of an unchanged sink counts, so publishers do not wait for the sink process to load.
 
-If devices were erased while the cluster was stopped, the publishers also wait until the launcher has delivered those
-requests. So do the timers of rules, which would otherwise emit the erased readings of their overdue windows.
-
 One broken sink must not stop a site. The gate therefore opens without a sink that keeps failing, and after HOLD_MS
 without any receiver that is still missing. The health verdict reports both.
 """
@@ -21,7 +18,6 @@ from cluster.config import Config
 from cluster.coordinator.records import State
 from cluster.coordinator.sinks import SinkReports
 from cluster.messages import AdmitPublishers, Send
-from cluster.messages.erasures import ERASURES
 
 if TYPE_CHECKING:
     from cluster.coordinator.shared import SharedState
@@ -38,7 +34,7 @@ class StartGate:
     """Decides when publishers are admitted (`SharedState.holds_publishers`). An open gate never closes.
 
     Args:
-        awaited: Which of SINKS, UPLINK and ERASURES to wait for, or None to continue a predecessor's start, if any.
+        awaited: Which of SINKS and UPLINK the launcher runs, or None to continue a predecessor's start, if any.
     """
 
     def __init__(
@@ -79,8 +75,6 @@ class StartGate:
         """Return the receivers that are not ready, each with whether it is still worth waiting for."""
         shared = self._shared
         missing = {"the uplink": True} if self.awaits_uplink else {}
-        if ERASURES in (shared.stored.awaited or ()):
-            missing[ERASURES] = True
         versions = [record.conditions_version for record in shared.records.values() if record.accepts_clients]
         are_edits_applied = min(versions, default=0) >= shared.stored.conditions_version
         for name, condition in shared.stored.conditions.items():

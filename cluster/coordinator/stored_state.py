@@ -6,6 +6,7 @@ from cluster.conditions.mutes import HeldAlarm, Mute
 from cluster.coordinator.target import Slots, Target, Worker
 from cluster.messages import MATCHER, Definition, Install, Member, Reload, StoredSince, Users
 from cluster.messages.conditions import RetiredDevice
+from cluster.messages.erasures import ErasureRequest
 from cluster.messages.sessions import Deletion
 from cluster.view.assignment import Grid
 
@@ -93,6 +94,10 @@ class StoredState(msgspec.Struct, array_like=True):
     """Unused. The fields are stored by position, so it keeps its place."""
     excluded: dict[str, list[str]] = {}
     """The machines that are kept out of service, by Ray node id, each with the targets that it could not reach."""
+    erasing: dict[str, ErasureRequest] = {}
+    """The requests to erase devices that the cluster found at its start, by name, until they are carried out."""
+    erased: list[str] = []
+    """The names of those that have been carried out."""
 
     def note_output(self, path: str | None, now_us: int, *, is_cold: bool = False) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""

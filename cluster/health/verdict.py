@@ -18,7 +18,6 @@ import msgspec
 from cluster.health.pipeline_status import PipelineReport
 from cluster.helpers.quantities import duration_text, size_text
 from cluster.helpers.timestamps import iso_text
-from cluster.messages.erasures import ERASURES
 
 STALL_S = 60.0
 """How long waiting data may make no progress."""
@@ -429,21 +428,12 @@ def broker_faults(status: Mapping[str, Any], losses_s: Mapping[str, float]) -> l
 def start_faults(waiting: Sequence[str], missed: Sequence[str], opened_s: float) -> list[Fault]:
     """Return the verdict on a cluster's start, given the receivers that it waits for, or gave up `opened_s` ago."""
     advice = "`kittiwake sink list`, `kittiwake condition list` or the log has the reason"
-    if ERASURES in waiting:
-        text = "publishers wait until erased devices are deleted"
-        return [Fault("broker", "start", "problem", text, "the log has the reason")]
     if waiting:
         return [Fault("broker", "start", "problem", f"publishers wait for {', '.join(waiting)} to subscribe", advice)]
-    if opened_s >= RECENT_S:
-        return []
-    faults = []
-    if receivers := [one for one in missed if one != ERASURES]:
-        text = f"publishers were admitted {duration_text(opened_s)} ago, before {', '.join(receivers)} could receive"
-        faults.append(Fault("broker", "start", "lost", text, advice))
-    if ERASURES in missed:
-        text = f"rules continued {duration_text(opened_s)} ago, before erased devices were deleted"
-        faults.append(Fault("broker", ERASURES, "problem", text, "see the log, and erase the devices again"))
-    return faults
+    if missed and opened_s < RECENT_S:
+        text = f"publishers were admitted {duration_text(opened_s)} ago, before {', '.join(missed)} could receive"
+        return [Fault("broker", "start", "lost", text, advice)]
+    return []
 
 
 def damage_fault(report: object, description: str = "") -> Fault:

@@ -2,9 +2,6 @@
 
 import msgspec
 
-ERASURES = "erasures"
-"""Among what a starting cluster awaits (`coordinator/start_gate.py`), the delivery of its undelivered requests."""
-
 
 class ErasureRequest(msgspec.Struct, frozen=True):
     """A request to delete the publications of some devices that the broker accepted up to `until_us`."""

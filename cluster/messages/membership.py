@@ -5,6 +5,7 @@ from typing import NamedTuple
 import msgspec
 
 from cluster.messages.base import Message
+from cluster.messages.erasures import ErasureRequest
 from cluster.messages.ids import Peer
 from cluster.messages.past import StoredSince
 
@@ -75,8 +76,8 @@ class Serve(Message, frozen=True, array_like=True, tag=23, gc=False):
     """Whether publishers get no credit until AdmitPublishers."""
     lineage: str = ""
     """`StoredState.lineage`, which clients receive too."""
-    holds_timers: bool = False
-    """Whether the timers of rules wait for AdmitPublishers too, because the rules may have erased readings."""
+    erasures: tuple[ErasureRequest, ...] = ()
+    """The requests that restored rules must apply before they continue (`coordinator/start_erasures.py`)."""
 
 
 class AdmitPublishers(Message, frozen=True, array_like=True, tag=68, gc=False):

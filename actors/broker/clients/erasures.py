@@ -1,6 +1,7 @@
 """Passes the matched output's requests to erase devices on to the running cluster, which has state about them too.
 
-`kittiwake pipeline erase` does this at once. If the cluster is stopped, its next start does.
+`kittiwake pipeline erase` does this at once. A stopped cluster applies its own copy of the requests when it starts
+(`storage/pending_erasures.py`). The delivery after that start then only records in the output that they are done.
 """
 
 import asyncio
@@ -9,43 +10,37 @@ import logging
 from collections.abc import AsyncIterator
 
 from actors.broker.clients.admin_client import open_admin
+from actors.broker.storage.pending_erasures import write_pending_erasures
 from cluster.config import Config
 from cluster.errors import KittiwakeError
-from cluster.messages.erasures import ERASURES
 from cluster.output.disk import Disk, LocalDisk
-from cluster.output.erasures import mark_delivered, read_erasures, undelivered
+from cluster.output.erasures import mark_delivered, undelivered
 
 RETRY_S = 10.0
 START_WAIT_S = 2.0
 """How long a start waits for the delivery, before it continues in the background."""
-SEARCH_S = 5.0
-"""How long a start searches the output for undelivered requests, before it continues without waiting for any."""
 
 log = logging.getLogger("kittiwake")
 
 
-async def awaited_erasures(config: Config) -> list[str]:
-    """Return what the start gate must wait for. The caller must then run `resume_erasures`."""
-    if config.output.path is None:
-        return []
-    try:
-        async with asyncio.timeout(SEARCH_S):
-            requests = await asyncio.to_thread(lambda: undelivered(_output_of(config)))
-    except KittiwakeError, OSError:
-        return []  # a site must start without its output, and `resume_erasures` reports the failure
-    return [ERASURES] if requests else []
+def copy_undelivered(config: Config, disk: Disk) -> None:
+    """Bring the cluster's own copy of the undelivered requests up to date. Blocking. Raises as `deliver_erasures`."""
+    copied = None
+    while (requests := undelivered(disk)) != copied:  # this write may have replaced a concurrent command's newer one
+        write_pending_erasures(config, requests)
+        copied = requests
 
 
 async def deliver_erasures(config: Config) -> None:
     """Delete the retained messages and the rule state of newly erased devices. Raises KittiwakeError or OSError."""
     disk = await asyncio.to_thread(_output_of, config)
-    if not (await asyncio.to_thread(read_erasures, disk)).requests:
+    if not (requests := await asyncio.to_thread(undelivered, disk)):
         return
     admin = await asyncio.to_thread(open_admin, config)
-    for name, request in (await asyncio.to_thread(undelivered, disk)).items():
-        await admin._erase(request)
+    for name, request in requests.items():
+        await admin._erase(name, request)
         await asyncio.to_thread(mark_delivered, disk, name)
-    await admin._report_erasures_delivered()
+    await asyncio.to_thread(copy_undelivered, config, disk)
 
 
 async def resume_erasures(config: Config) -> None:

@@ -24,6 +24,7 @@ from actors.broker.runtime.start import close_clients, start_coordinator
 from actors.broker.startup.addresses import client_addresses, member_addresses
 from actors.broker.startup.obstacles import check_start
 from actors.broker.startup.run_files import RunFile, mark_ending, remove_run_file, write_run_file
+from actors.broker.storage.pending_erasures import read_pending_erasures
 from actors.broker.storage.session_stores import delete_sessions
 from actors.broker.storage.start_check import replace_damaged_state
 from actors.broker.storage.store import CoordinatorStore, store_path
@@ -76,6 +77,7 @@ class SingleProcessBroker:
             cold=True,
             awaits_users=True,
             awaited=awaited,
+            erasures=read_pending_erasures(config),
             now_ms=time.monotonic_ns() // 1_000_000,
         )
 

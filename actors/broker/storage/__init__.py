@@ -41,6 +41,7 @@ users_file            reads, writes and watches users.yaml
 listed_users          remembers whom the users file has listed
 stored_users          keeps users.yaml in the store
 shared_store          the documents that all machines share through the store
+pending_erasures      the erasures that the next start must carry out
 ngsi_key              the key with which the NGSI server encrypts its subscriptions
 full_disk             detects a full disk
 pauses                spreads the work of the thread that seals the output over time

@@ -18,6 +18,7 @@ from actors.broker.runtime.following import announce
 from actors.broker.runtime.shell import Shell
 from actors.broker.runtime.start import close_clients, start_coordinator
 from actors.broker.storage.lease import Candidate
+from actors.broker.storage.pending_erasures import read_pending_erasures
 from actors.broker.storage.session_stores import delete_sessions
 from actors.broker.storage.start_check import replace_damaged_state
 from actors.broker.storage.waiting import StoreWait
@@ -123,6 +124,9 @@ class ActiveCoordinator:
         self._store, incarnation = await self._succession.open_store(fresh=fresh)
         if fresh:
             await StoreWait("the coordinator").retry_in_thread(lambda: delete_sessions(settings))
+        erasures = None
+        if not running_on:
+            erasures = await StoreWait("the coordinator").retry_in_thread(lambda: read_pending_erasures(settings))
         stored, history = self._store.read()
         stored = stored or StoredState()
         members = [] if stored.view is None else [*stored.view.members, *stored.leaving]
@@ -148,6 +152,7 @@ class ActiveCoordinator:
             cold=not running_on,
             awaits_users=not running_on,
             awaited=awaited,
+            erasures=erasures,
             can_share=True,
             now_ms=time.monotonic_ns() // 1_000_000,
         )

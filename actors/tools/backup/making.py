@@ -23,6 +23,7 @@ from actors.broker.storage.database import DamagedFile
 from actors.broker.storage.listed_users import LISTED_FILE
 from actors.broker.storage.ngsi_key import NGSI_KEY
 from actors.broker.storage.owner_records import OWNER_FILE, Owner
+from actors.broker.storage.pending_erasures import PENDING_ERASURES
 from actors.broker.storage.session_store import empty_log, session_files
 from actors.broker.storage.start_check import check_copies, database_records
 from actors.broker.storage.store import AUTOSCALER_FILE
@@ -45,7 +46,7 @@ from cluster.config.sections import ChainedCondition
 from cluster.errors import ConfigError
 from cluster.helpers.files import exists, sync_file, sync_folder
 
-SMALL_FILES: Final = (AUTOSCALER_FILE, "privacy.salt", NGSI_KEY, WEB_SECRET, OWNER_FILE)
+SMALL_FILES: Final = (AUTOSCALER_FILE, "privacy.salt", NGSI_KEY, WEB_SECRET, OWNER_FILE, PENDING_ERASURES)
 """The files of a data directory that are replaced as a whole. A store has them as documents."""
 
 

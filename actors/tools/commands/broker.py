@@ -246,7 +246,7 @@ def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
 
 
 async def _up(site: LocalUplink, signals: SignalHandlers, fresh: bool, path: str | None, file: ConfigFile) -> None:
-    from actors.broker.clients.erasures import awaited_erasures, resuming_erasures
+    from actors.broker.clients.erasures import resuming_erasures
     from actors.launch import launch
     from actors.services.pipeline.supervisor import supervised_pipeline
     from actors.services.sinks.supervisor import starting_sinks
@@ -267,9 +267,8 @@ async def _up(site: LocalUplink, signals: SignalHandlers, fresh: bool, path: str
         if isinstance(line, Irreplaceable):
             irreplaceable.append(line)
 
-    awaited = [*site.receivers, *await awaited_erasures(config)]
     async with (
-        launch(config, fresh=fresh, say=report, awaited=awaited, prepare=prepare) as broker,
+        launch(config, fresh=fresh, say=report, awaited=site.receivers, prepare=prepare) as broker,
         contextlib.AsyncExitStack() as stack,
     ):
         signals.arm()

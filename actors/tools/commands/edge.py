@@ -139,7 +139,7 @@ def run_edge(
 
 
 async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
-    from actors.broker.clients.erasures import awaited_erasures, resuming_erasures
+    from actors.broker.clients.erasures import resuming_erasures
     from actors.broker.edge.broker import single_process_broker
     from actors.broker.edge.watchdog import watch_for_hang
     from actors.services.pipeline.supervisor import supervised_pipeline
@@ -157,7 +157,7 @@ async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
             fresh=fresh,
             report=report,
             more_series=site.series,
-            awaited=[*site.receivers, *await awaited_erasures(config)],
+            awaited=site.receivers,
             prepare=partial(prepare_start, config, file.path, fresh),
         )
         broker = await stack.enter_async_context(started)

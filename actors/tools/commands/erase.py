@@ -122,8 +122,12 @@ def _own_tables(config: Config) -> OwnTables | None:
 def _erase_in_cluster(config: Config, storage: OutputStorage, report: _Report) -> None:
     """Have a running cluster delete its state about the devices. For a stopped one, purge the output here."""
     from actors.broker.clients.admin_client import is_stopped
-    from actors.broker.clients.erasures import deliver_erasures
+    from actors.broker.clients.erasures import copy_undelivered, deliver_erasures
 
+    try:
+        copy_undelivered(config, storage.disk)  # also for a running cluster, which may stop or be replaced meanwhile
+    except (KittiwakeError, OSError) as error:
+        report.failures.append(f"the erasure is not recorded for the cluster's next start: {error}")
     if is_stopped(config):
         click.echo(f"kittiwake: cluster {config.name!r} is not running", err=True)
         report.copies.append("retained messages and the state of rules: until the cluster's next start")

@@ -67,12 +67,20 @@ def import_(config_path: str | None, directory: Path | None, output_folder: Path
         config = replace(config, data_directory=str(directory.absolute()))
     from actors.broker.startup.owners import import_owner
     from actors.broker.storage.ngsi_key import import_ngsi_key
+    from actors.broker.storage.pending_erasures import import_pending_erasures
     from actors.broker.storage.postgres_coordinator import import_coordinator
     from actors.broker.storage.session_import import import_sessions
     from actors.broker.storage.store_import import Part, import_directory
     from actors.broker.storage.stored_users import import_users
 
-    parts: list[Part] = [import_sessions, import_coordinator, import_users, import_ngsi_key, import_owner]
+    parts: list[Part] = [
+        import_sessions,
+        import_coordinator,
+        import_users,
+        import_ngsi_key,
+        import_pending_erasures,
+        import_owner,
+    ]
     if config.output.path is not None or output_folder is not None:
         from actors.broker.storage.output_import import import_output  # needs pyarrow
 

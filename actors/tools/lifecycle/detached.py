@@ -14,7 +14,6 @@ from typing import Any
 import msgspec
 
 from actors.broker.clients.admin_client import admin_of, open_admin
-from actors.broker.clients.erasures import awaited_erasures
 from actors.broker.process.logs import Info
 from actors.broker.process.release import RELEASE, release_of
 from actors.broker.startup.obstacles import check_start
@@ -148,9 +147,8 @@ async def _start(
         await asyncio.to_thread(kill_actors)
         await _wait_for_capacity(ray, config, fresh, progress, say)
         new_key(config)
-        awaited = [SINKS, *await awaited_erasures(config)]
         try:
-            await start_cluster(ray, config, [], fresh, policy, None, progress, awaited)
+            await start_cluster(ray, config, [], fresh, policy, None, progress, [SINKS])
         except BaseException:
             await _discard_start(store)
             raise

@@ -1,5 +1,7 @@
 """Deletes a retired or erased device's state from rules, at the request of a client or of the coordinator."""
 
+from collections.abc import Sequence
+
 from cluster.conditions.definition import check_device
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.retained.erasing import RetainedErasure
@@ -67,6 +69,18 @@ class Retirement:
         reply = DeviceRetired(request.number, len(changed) - len(divided), is_complete, tuple(divided))
         self._journal.close_gate()  # holds the reply back until the current batch is on disk
         self._out.append(Send(COORDINATOR_PEER, reply))
+
+    def erase_in_restored_rules(self, erasures: Sequence[ErasureRequest]) -> None:
+        """Delete the devices that were erased before this process started from all rules, and let their timers run."""
+        if not self._rule_runner.may_have_erased_readings:
+            return
+        for keys in dict.fromkeys(one.keys for one in erasures):
+            # Each pass reads all keys of a rule, so the requests share it. A rule ignores their times.
+            devices = tuple(name for one in erasures if one.keys == keys for name in one.devices)
+            for subscription in self._rule_runner.running():
+                if not is_migrating(subscription):  # a migrating rule fires no timers
+                    self._erase(subscription, ErasureRequest(devices, keys, until_us=0))
+        self._rule_runner.may_have_erased_readings = False
 
     def _step_erasure(self, erasure: ErasureRequest, rules: list[RuleSubscription[Session]]) -> bool:
         """Continue the search for erased retained messages, and return whether it is complete.

@@ -135,7 +135,7 @@ class RuleRunner:
         self.away_since_us = 0
         """The wall-clock start of the outage before a restart; 0 once readings can arrive again."""
         self.may_have_erased_readings = True
-        """Whether timers wait for erasures from before the start. Assumed until the coordinator's first `Serve`."""
+        """Whether timers wait for the coordinator's first `Serve`, which has the erasures from before the start."""
         self._clock = clock
         self._membership = membership
         self._table = table

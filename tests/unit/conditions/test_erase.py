@@ -51,7 +51,7 @@ async def test_only_the_earlier_retained_messages_of_the_devices_are_deleted(mon
         until_us = round(max(each.time for each in await retained(one)) * 1e6) + 1
         time.sleep(0.002)
         await other.publish({"k": 3, "y": 1}, valid_for=math.inf)
-        await cluster.admin._erase(ErasureRequest(("a", "3"), ("k",), until_us))
+        await cluster.admin._erase("one", ErasureRequest(("a", "3"), ("k",), until_us))
         kept = sorted(repr(sorted(each.attributes.items())) for each in await retained(one))
         assert kept == ["[('k', 'b'), ('x', 9)]"] * 2 + ["[('k', 3), ('y', 1)]"]
         assert [each.attributes["k"] for each in await valid(one, "hot") if "x" in each.attributes] == ["b"]
@@ -66,7 +66,7 @@ async def test_a_long_search_for_retained_messages_erases_the_rules_only_at_its_
         await client.define("hot", when="x > 5", per="k")
         for name in "abc":
             await client.publish({"k": name, "x": 1}, valid_for=math.inf)
-        await cluster.admin._erase(ErasureRequest(("c",), ("k",), 1 << 60))
+        await cluster.admin._erase("one", ErasureRequest(("c",), ("k",), 1 << 60))
         assert (len(passes), sorted(one.attributes["k"] for one in await retained(client))) == (2, ["a", "b"])
 
 
