@@ -179,7 +179,11 @@ def formats():
         Format("history", index.FORMAT, history),
         Format("signals", recording.VERSION, describe_columns(recording.SCHEMA)),
     ]
-    state, deleted_sessions, map_quantities, exclusions = describe_types(state=StoredState)[0].rsplit("\n", 3)
+    # Three fields of the state were recorded as formats of their own.
+    before, deleted_sessions, map_quantities, exclusions, after = re.split(
+        r"(\n  34\?.*)(\n.*)(\n.*)", describe_types(state=StoredState)[0]
+    )
+    state = before + after
     operation, users, memory = describe_types(operation=Operation, users=UsersDocument, autoscaler=Memory)
     # These keys of a role are stored only while the users file has them, which an earlier release refuses anyway.
     (role_policy,) = re.findall(r"\n +persistent_policy\?: none \| one of \[.*?\]", users)
