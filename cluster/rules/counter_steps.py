@@ -9,9 +9,11 @@ stray and the step is odd. Any other step counts at once, and the next step take
     200.0, 200.4, 210, 200.9   0, 0.4, 9.6, -9.1     the 210 counts at once, and is a stray
 
 The steps so far, with a held one, always add up to the increase by the definition. A step depends only on its value and
-on the three values before, its *context*.
+on the four values before, its *context*. A context has no more than two equal values in a row, so that it keeps the
+last change of an idle meter.
 """
 
+from collections.abc import Sequence
 from typing import Annotated, Final
 
 import msgspec
@@ -21,8 +23,10 @@ from cluster.rules.counters import counter_step, is_stray, storable
 LARGE_RISE: Final = 1.1
 """A step is odd if the counter falls, or rises beyond this multiple of its value."""
 SUDDEN_RISE: Final = 100
-"""So is a rise of more than this many times the step before, unless that is 0, as it is in an idle meter."""
-CONTEXT: Final = 3
+"""So is a rise of more than this many times the counter's usual step."""
+CONTEXT: Final = 4
+ROUNDING: Final = 1e-9
+"""A bound for the rounding error in a sum of steps, as a fraction of the counter's value."""
 
 Number = int | float
 Values = Annotated[tuple[Number, ...], msgspec.Meta(max_length=CONTEXT)]
@@ -32,12 +36,12 @@ Values = Annotated[tuple[Number, ...], msgspec.Meta(max_length=CONTEXT)]
 def next_step(context: Values, value: Number) -> Number:
     """Return what a value adds to the increase. The context is shorter only at the start of the counter's values."""
     if len(context) > 1:
-        before, newest = context[-2], context[-1]
+        earlier, before, newest = context[-3:] if len(context) > 2 else (context[0], *context)
         if before <= newest <= value <= LARGE_RISE * before:
-            earlier_step, last_step, rise = before - context[0], newest - before, value - newest
-            if last_step == 0 or (rise <= SUDDEN_RISE * last_step and last_step <= SUDDEN_RISE * earlier_step):
+            earlier_step, last_step, rise = before - earlier, newest - before, value - newest
+            if rise <= SUDDEN_RISE * last_step and last_step <= SUDDEN_RISE * earlier_step:
                 return rise  # the usual case: neither value is held, and `newest` is no stray
-        if is_stray(context[0], before, newest, value):
+        if is_stray(earlier, before, newest, value):
             return storable(value - (before if _is_held(context) else newest))
     if not context:
         return 0
@@ -53,24 +57,35 @@ def held_step(context: Values) -> Number:
 
 def advanced(context: Values, value: Number) -> Values:
     """Return the context of the value that follows `value`."""
-    return (context[1], context[2], value) if len(context) == CONTEXT else (*context, value)
+    if len(context) > 1 and context[-2] == context[-1] == value:
+        return context
+    return (context[1], context[2], context[3], value) if len(context) == CONTEXT else (*context, value)
 
 
 def _is_held(context: Values) -> bool:
-    before, newest = context[-2], context[-1]
-    is_sudden = newest - before > SUDDEN_RISE * abs(before - context[0]) > 0
-    is_odd = is_sudden or not before <= newest <= LARGE_RISE * before
-    return is_odd and is_stray(context[0], before, newest, before)  # it is one if the counter returns to `before`
+    earlier, before, newest = context[-3:] if len(context) > 2 else (context[0], *context)
+    if not is_stray(earlier, before, newest, before):  # not even if the counter returns to `before`
+        return False
+    is_sudden = len(context) > 2 and newest - before > SUDDEN_RISE * _usual_step(context[:-1])
+    return is_sudden or not before <= newest <= LARGE_RISE * before
+
+
+def _usual_step(values: Values) -> Number:
+    """Return the size of the last step. For an idle meter, return its last change if that was a small rise, or 0."""
+    if values[-1] != values[-2]:
+        return abs(values[-1] - values[-2])
+    former, level = values[0], values[-1]
+    return level - former if former < level <= LARGE_RISE * former else 0
 
 
 class CounterPart(msgspec.Struct, array_like=True, gc=False):
     """Any number of consecutive values of a counter, such as those of a period, in constant space.
 
-    The steps of the first three values depend on the part before, so they are computed when the parts are joined.
+    The steps of the first four values depend on the part before, so they are computed when the parts are joined.
     """
 
     head: Values = ()
-    """The first values. If there are fewer than three, and a `tail`, the last of them counts as no stray."""
+    """The first values. If there are fewer than four, and a `tail`, the last of them counts as no stray."""
     tail: Values = ()
     """The context for the next value. It is empty while `head` has all values."""
     steps: Number = 0
@@ -83,7 +98,7 @@ class CounterPart(msgspec.Struct, array_like=True, gc=False):
     def append(self, value: Number) -> None:
         context = self.tail or self.head
         if not self.tail and len(context) < CONTEXT:
-            self.head = (*context, value)
+            self.head = advanced(context, value)
             return
         self.steps = storable(self.steps + next_step(context, value))
         self.tail = advanced(context, value)
@@ -107,3 +122,31 @@ class CounterPart(msgspec.Struct, array_like=True, gc=False):
             whole.append(value)
         released = held_step(whole.tail) if self.tail and len(self.head) < CONTEXT else 0
         return storable(whole.steps + released + self.steps)
+
+    def whole_increase(self) -> Number:
+        """Return the increase from the first value to the last, taking neither for a stray."""
+        return storable(self.increase() + held_step(self.context))
+
+    def has_reset(self) -> bool:
+        """Return whether the counter was reset. A stray at either end can look like that too."""
+        if not self.head:
+            return False
+        first, last = self.head[0], self.context[-1]
+        return self.whole_increase() - (last - first) > ROUNDING * max(abs(first), abs(last))
+
+
+def interleaved(parts: Sequence[CounterPart], first: CounterPart, last: CounterPart) -> CounterPart:
+    """Combine parts that overlap in time, of which `first` begins first and `last` ends last.
+
+    The order of their values is unknown, so one part stands for all. It is extended to the first and the last value,
+    which gives its own ends the neighbours that reveal a stray. If there was a reset, the part that has counted most
+    has seen most of what preceded it. Otherwise the parts differ only by strays that they have taken for resets.
+    """
+    candidates = []
+    for part in parts:
+        extended = CounterPart(head=() if part is first else first.head[:1])
+        extended.extend(part)
+        extended.extend(CounterPart(head=() if part is last else last.context[-1:]))
+        candidates.append(extended)
+    choose = max if any(part.has_reset() for part in parts) else min
+    return choose(candidates, key=CounterPart.whole_increase)

@@ -37,7 +37,8 @@ class Summary(msgspec.Struct, array_like=True):
     def text(self) -> str:
         for partial in self.pane:
             if isinstance(partial, Endpoints) and partial.counter is not None:
-                partial.increase = partial.whole_increase()  # for a cluster of 0.26, which does not read `counter`
+                # Gateways can be upgraded before their cluster. One of 0.26 reads only this field, not `counter`.
+                partial.increase = partial.counter.whole_increase()
         return msgspec.json.encode(self).decode()
 
 

@@ -23,8 +23,8 @@ import msgspec
 
 from cluster.errors import RefusedError
 from cluster.language.tree import Scalar
-from cluster.rules.counter_steps import CounterPart, Values, advanced, held_step, next_step
-from cluster.rules.counters import counter_step, storable
+from cluster.rules.counter_steps import CounterPart, Values, advanced, interleaved, next_step
+from cluster.rules.counters import storable
 
 NEVER = 2**62
 """A timestamp in microseconds that is never reached. It means that no timer is set."""
@@ -349,11 +349,6 @@ class Endpoints(msgspec.Struct, array_like=True, tag=7, gc=False):
         is_single = self.first_us == self.last_us and self.first == self.last and not self.increase
         return CounterPart((self.first,), () if is_single else (self.last,), self.increase)
 
-    def whole_increase(self) -> Number:
-        """Return the increase from `first` to `last`, taking neither for a stray."""
-        part = self.counter_part()
-        return storable(part.increase() + held_step(part.context))
-
     def add(self, function: str, value: Any, at_us: int) -> None:
         if self.last is not None and at_us < self.last_us:
             if at_us < self.first_us:
@@ -383,10 +378,7 @@ class Endpoints(msgspec.Struct, array_like=True, tag=7, gc=False):
         self.first_us, self.first, self.counter = earlier.first_us, earlier.first, earlier.counter
 
     def merge(self, function: str, other: Endpoints) -> None:
-        """Add a series of any time, which may be changed.
-
-        Where two series overlap, a reset in both counts as the same reset, and their ends count as no strays.
-        """
+        """Add a series of any time, which may be changed. A reset in two overlapping series counts as the same."""
         if self.first is None or other.first is None or other.first_us >= self.last_us:
             self.join(function, other)
             return
@@ -396,10 +388,8 @@ class Endpoints(msgspec.Struct, array_like=True, tag=7, gc=False):
         first = other if other.first_us < self.first_us else self
         last = other if other.last_us >= self.last_us else self
         if function == "increase":
-            # An increase exceeds `last - first` by what the counter had reached before its resets.
-            before_resets = max(one.whole_increase() - _difference(one.first, one.last) for one in (self, other))
-            increase = max(_difference(first.first, last.last) + before_resets, counter_step(first.first, last.last))
-            self.increase, self.counter = storable(increase), None
+            own, others = self.counter_part(), other.counter_part()
+            self.counter = interleaved((own, others), own if first is self else others, own if last is self else others)
         self.first_us, self.first, self.last_us, self.last = first.first_us, first.first, last.last_us, last.last
 
     def result(self, function: str) -> Scalar | None:
@@ -415,10 +405,6 @@ Accumulator = SlidingWindow | Tally | NewestValue | Members | PreviousValue | In
 def size_of_value(value: Scalar | None) -> int:
     """Estimate the memory of an attribute's value in bytes."""
     return value.__sizeof__() + 8 if type(value) is str else 32
-
-
-def _difference(before: Any, after: Any) -> Any:
-    return after - before if type(before) in (int, float) and type(after) in (int, float) else 0
 
 
 def combined(function: str, older: Any, newer: Any) -> Any:

@@ -40,7 +40,11 @@ def is_held(values):
     """Return whether the step to the last value waits for the next one, as the manual states it."""
     z, a, b = values[max(len(values) - 3, 0)], *values[-2:]
     could_be_stray = a > 0 and abs(b - a) > 10 * abs(a - z)
-    return could_be_stray and (b < a or b > 1.1 * a or (a != z and b - a > 100 * abs(a - z)))
+    usual_step = abs(a - z)
+    if a == z:  # the meter is idle, so its last change counts, if that was an ordinary rise
+        former = next((one for one in reversed(values[:-1]) if one != a), a)
+        usual_step = a - former if former < a <= 1.1 * former else 0
+    return could_be_stray and (b < a or b > 1.1 * a or (len(values) > 2 and b - a > 100 * usual_step))
 
 
 def shown(rule, values, rng, moments=None):
@@ -55,7 +59,9 @@ def shown(rule, values, rng, moments=None):
         ([200, 201, 2010, 202], [0, 1, 1, 2]),
         ([200, 0, 201], [0, 0, 1]),
         ([200, 201, 215, 202], [0, 1, 15, 2]),  # a small rise counts at once
-        ([200, 200, 200, 203, 203], [0, 0, 0, 3, 3]),  # so does the first step after an idle time
+        ([200, 201, 201, 201, 204, 204], [0, 1, 1, 1, 4, 4]),  # so does the first step after an idle time
+        ([200, 200, 200, 203, 203], [0, 0, 0, 0, 3]),  # unless the meter has never moved
+        ([15000, 15001, 15001, 15001, 15001, 16000, 15002], [0, 1, 1, 1, 1, 1, 2]),  # or the step is sudden
         ([200, 201, 5, 6], [0, 1, 1, 7]),  # a reset waits
         ([15000.0, 15000.4, 16000, 15000.9], [0, 0.4, 0.4, 0.9]),  # so does a sudden rise
         ([15000, 15001, 16000, 16001, 16002], [0, 1, 1, 1001, 1002]),
@@ -133,12 +139,23 @@ def test_a_stray_near_the_total_raises_no_alarm_while_it_enters_or_leaves_the_wi
     assert play("when increase(kwh, 1h) > 50 per all", readings, random.Random(0)) == []
 
 
+@pytest.mark.parametrize("start", [[], [14_999.6], [14_999.6, 15_000, 16_000]])
+@pytest.mark.parametrize("idle", [2, 3, 10])
+def test_a_stray_near_the_total_of_an_idle_meter_raises_no_alarm(start, idle):
+    readings = [(900 * at, {"kwh": kwh}) for at, kwh in enumerate([*start, *[15_000] * idle, 16_000, 15_000.4])]
+    assert play("when increase(kwh, 1h) > 50 per all", readings, random.Random(0)) == []
+
+
 def summarised(values, begin, *, is_of_0_26=False):
+    return summary_of(list(enumerate(values, begin)), is_of_0_26=is_of_0_26)
+
+
+def summary_of(readings, *, is_of_0_26=False):
     """Return what the cluster receives of a gateway's summary."""
     part = Endpoints()
-    for at_us, value in enumerate(values, begin):
+    for at_us, value in readings:
         part.add("increase", value, at_us)
-    fields = msgspec.json.decode(Summary("id", len(values), [part]).text)[2][0]
+    fields = msgspec.json.decode(Summary("id", len(readings), [part]).text)[2][0]
     return msgspec.convert(fields[:-1] if is_of_0_26 else fields, Endpoints)
 
 
@@ -154,6 +171,38 @@ def test_summaries_of_any_length_merge_in_either_order(seed):
         assert whole.result("increase") == increase(values)
 
 
+def through_gateways(values, rng, gateways):
+    """Return the increase of values that take random gateways. The first and last three are in other summaries."""
+    routes = [[] for _ in range(gateways)]
+    for reading in list(enumerate(values))[3:-3]:
+        rng.choice(routes).append(reading)
+    period = Endpoints()
+    for readings in filter(None, routes):
+        period.merge("increase", summary_of(readings))
+    whole = summarised(values[:3], 0)
+    whole.merge("increase", period)
+    whole.merge("increase", summarised(values[-3:], len(values) - 3))
+    return whole.result("increase")
+
+
+@pytest.mark.parametrize("stray", [0, 3, 13_000, 15_000, 140_000])
+@pytest.mark.parametrize("gateways", [2, 3, 5])
+def test_a_stray_is_skipped_while_a_key_alternates_between_gateways(stray, gateways):
+    rng = random.Random(stray)
+    for place in [*range(1, 17)] * 20:
+        values = [stray if at == place else 14_000 + 0.4 * at for at in range(18)]
+        assert through_gateways(values, rng, gateways) == pytest.approx(6.8), place
+
+
+@pytest.mark.parametrize("gateways", [2, 3])
+def test_a_reset_counts_once_while_a_key_alternates_between_gateways(gateways):
+    rng = random.Random(0)
+    for place in [*range(3, 16)] * 20:
+        values = [14_000 + at if at < place else at - place + 1 for at in range(18)]
+        # The steps just before the reset may be inside a summary that does not have the reset.
+        assert 17 - (place - 3) <= through_gateways(values, rng, gateways) <= 17, place
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_form_of_0_26_loses_no_step(seed):
     rng = random.Random(seed)
@@ -161,7 +210,7 @@ def test_the_form_of_0_26_loses_no_step(seed):
     whole = Endpoints()
     for begin, end in pairwise([0, *sorted(rng.sample(range(1, 40), 15)), 40]):
         whole.merge("increase", summarised(values[begin:end], begin, is_of_0_26=rng.random() < 0.5))
-    assert whole.whole_increase() == values[-1] - values[0]
+    assert whole.counter_part().whole_increase() == values[-1] - values[0]
 
 
 @pytest.mark.parametrize(("newest", "steps"), [(200, [0, 1]), (None, [0, 201])])

@@ -78,6 +78,9 @@ class Run:
         rng, fleet = self.rng, self.fleet
         fleet.run(3)
         for truck in range(TRUCKS):  # a report waits only for the gateways that it has heard
+            # The first step of a counter that has never moved waits for the next reading, which may be out of order.
+            self.homes[truck].publish(truck=truck, district=truck % 3, no2=50, km=self.km[truck] - 1, secret=False)
+            self.counted += 1
             self.measure(truck, 50)
         fleet.run(6)
         for _ in range(STEPS):
