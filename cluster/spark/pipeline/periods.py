@@ -37,10 +37,11 @@ class Grid(NamedTuple):
         """Return the start of each moment's window. Every border between windows is a multiple of `_step_us`."""
         step_us = self._step_us
         steps, step_of_moment = np.unique(moments // step_us * step_us, return_inverse=True)
-        starts: list[int] = []
-        for before, step in zip([BEGIN_US, *steps.tolist()], steps.tolist(), strict=False):
-            is_same_window = step - before == step_us and starts and self._is_inside_window(step)
-            starts.append(starts[-1] if is_same_window else self.floor(step))
+        starts, start, end = [], BEGIN_US, BEGIN_US
+        for step in steps.tolist():
+            if step >= end:  # finding a border is slow, so do it once for each window
+                start, end = self.floor(step), self.ceiling(step + 1)
+            starts.append(start)
         return np.array(starts, np.int64)[step_of_moment]
 
     def floor(self, moment: int) -> int:
