@@ -1,6 +1,7 @@
 """The web page's indexes, which outlive the output's rows, lose an erased device and keep its later readings."""
 
 import contextlib
+import sqlite3
 
 import msgspec
 import pytest
@@ -9,6 +10,7 @@ from actors.services.web.console.alarms.history import AlarmLedger
 from actors.services.web.history.erasing import _station_of
 from actors.services.web.output import erased_devices
 from actors.services.web.portal.alarm_log import AlarmResult
+from actors.services.web.portal.positions import POSITION
 from cluster.messages.erasures import ErasureRequest
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import slot_folder
@@ -32,6 +34,75 @@ async def test_the_history_loses_a_device_even_if_the_output_no_longer_has_its_r
     with contextlib.closing(public_history(config_of(tmp_path), ["no2"])) as history:
         assert (list(await history.past("no2", 86_400)), await history.fixes("Retiro")) == (["Sol"], [])
         assert await values(history) == [3]
+
+
+KEYS = ("customer", "station")
+
+
+def customers_history(folder, keys=KEYS):
+    config = msgspec.structs.replace(config_of(folder), device_key=keys)
+    return contextlib.closing(public_history(config, ["no2", "door"]))
+
+
+def readings_of(customer, number):
+    """Return readings of which some have the same time as every other customer's, and the first expires."""
+    times = (-(40 + number) * 86_400, 0, 600 * number, 3600 + number)
+    doors = (number == 2, False, True, True)
+    return [
+        reading(at, 10 * number + at % 7, customer=customer, lat=number + at / 1e7, door=door)
+        for at, door in zip(times, doors, strict=True)
+    ]
+
+
+async def everything(history):
+    await history.catch_up()
+    charts = [await history.chart("Retiro", "no2", days) for days in (1, 60)]
+    pasts = [await history.past(quantity, 86_400) for quantity in ("no2", "door", POSITION)]
+    return charts, pasts, await history.track("Retiro", 60)
+
+
+@pytest.mark.parametrize("customers", ["ab", "ba", "b", "abc", "bac", "bca"])
+@pytest.mark.parametrize("is_one_batch", [False, True])
+async def test_a_shared_station_keeps_the_other_customers_past(tmp_path, customers, is_one_batch):
+    """The history must equal one that has never had the readings of the erased customer, "a"."""
+    found = []
+    for folder, included in ((tmp_path / "erased", customers), (tmp_path / "never", customers.replace("a", ""))):
+        with customers_history(folder) as history:
+            for customer in included:
+                write(folder, readings_of(customer, "abc".index(customer) + 1))
+                if not is_one_batch:
+                    await history.catch_up()
+            assert [list(one) for one in (await everything(history))[1]] == [["Retiro"]] * 3
+            expire(folder / "output", 0, 4 * len(included))
+            if folder.name == "erased":
+                erase(LocalDisk(folder / "output"), "a, Retiro", until_us=ACCEPTED_US, keys=KEYS)
+            found.append(await everything(history))
+    assert found[0] == found[1]
+
+
+@pytest.mark.parametrize("names", [("a, Retiro", "b, Retiro"), ("Retiro",)])
+async def test_no_copy_of_a_shared_station_remains(tmp_path, names):
+    write(tmp_path, [*readings_of("a", 1), *readings_of("b", 2)])
+    with customers_history(tmp_path) as history:
+        await history.catch_up()
+        for name in names:
+            erase(LocalDisk(tmp_path / "output"), name, until_us=ACCEPTED_US, keys=KEYS[-name.count(",") - 1 :])
+            await history.catch_up()
+    (path,) = (tmp_path / "history").glob("*.sqlite")
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        for table in ("series", "reading", "hour", "timeline", "report", "owner"):
+            assert database.execute(f"select * from {table}").fetchall() == [], table
+
+
+async def test_readings_from_a_time_without_the_keys_may_be_the_erased_devices(tmp_path):
+    for at, (customer, keys) in enumerate([("b", KEYS), ("a", None), ("b", KEYS)]):
+        write(tmp_path, [reading(3600 * at, at, customer=customer)])
+        with customers_history(tmp_path, keys) as history:
+            assert await values(history) == [*range(at + 1)]
+    expire(tmp_path / "output", 0, 3)
+    erase(LocalDisk(tmp_path / "output"), "a, Retiro", until_us=ACCEPTED_US, keys=KEYS)
+    with customers_history(tmp_path) as history:
+        assert await values(history) == [2]
 
 
 def test_another_customers_history_keeps_its_station_of_the_same_name():

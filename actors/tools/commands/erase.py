@@ -103,10 +103,7 @@ def _device_names(arguments: tuple[str, ...], file: TextIO | None) -> tuple[str,
 
 
 def _default_keys(config: Config) -> tuple[str, ...]:
-    if config.pipeline is None:
-        return config.device_keys
-    keys, *others = {one.keys for one in config.pipeline.tables.values()}
-    if others:
+    if (keys := config.erasure_keys) is None:
         raise CommandFailure("the tables have different keys; choose one with --key")
     return keys
 

@@ -6,6 +6,8 @@
     devices    tracks, changes of states, and readings that crossed a limit
     follower   fills the index with the readings that visitors may see, and queries it
     erasing    deletes erased devices from this index and from the console's
+    owners     the devices that share a station, of which an erasure must keep the others
+    parts      the names and ids of those devices' hidden rows
     thinning   downsamples a time range to at most 2,000 points
     sheet      exports a chart as CSV
     routes     `GET /history`, `GET /history.csv` and `GET /track`

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from actors.services.web.history.index import HistoryIndex, OutputPosition
+from actors.services.web.history.owners import Owners
 from cluster.conditions.publication import restricted_attributes
 from cluster.messages.erasures import ErasureRequest
 from cluster.users.permission import Permission
@@ -55,10 +56,10 @@ def delete_stations(index: HistoryIndex, attribute: str, permission: Permission,
     if attribute not in request.keys:
         return None
     if request.keys == (attribute,):
-        return request.until_us if index.delete(request.devices) else None
-    # With several keys, devices can share a station. All that the output still has of the others is read again.
+        return request.until_us if Owners(index).erase(request.devices, request.devices, request.keys) else None
+    # Readings without a known owner are deleted too, so all that the output still has is read again.
     stations = [station for name in request.devices if (station := _station_of(name, request, attribute, permission))]
-    return 0 if index.delete(stations) else None
+    return 0 if Owners(index).erase(stations, request.devices, request.keys) else None
 
 
 def _station_of(name: str, request: ErasureRequest, attribute: str, permission: Permission) -> str | None:

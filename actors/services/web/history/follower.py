@@ -16,6 +16,7 @@ import weakref
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -42,11 +43,13 @@ from actors.services.web.history.index import (
     prepare,
     transaction,
 )
+from actors.services.web.history.owners import Owners
+from actors.services.web.history.parts import STATION_CHARACTERS, part_name
 from actors.services.web.history.thinning import Chart, chart_of
 from actors.services.web.history.timelines import Report, Timeline
 from actors.services.web.history.tracks import Offer, Tracks, offer_name
 from actors.services.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in, open_output, tables_of
-from actors.services.web.portal.extraction import Extractor
+from actors.services.web.portal.extraction import Extract, Extractor
 from actors.services.web.portal.positions import Scope, Source, shows_position
 from actors.services.web.portal.quantities import Quantities
 from actors.services.web.portal.series import Bounds, Crossing, Measurement
@@ -57,6 +60,7 @@ from cluster.helpers.files import exists, stamp_of
 from cluster.helpers.log_once import warn_once
 from cluster.helpers.turns import in_turns
 from cluster.output.erasures import NO_ERASURES
+from cluster.payloads.erasures import listed_name
 from cluster.payloads.reading_time import EDGE_TIME
 from cluster.readings.limits import Limits
 from cluster.readings.reading import ReadingColumns
@@ -77,7 +81,6 @@ STEP_ROWS = 50_000
 """Rows read from one exit point's log before moving on to the next one's."""
 RECENT_MAX: Final = 300
 """Maximum raw readings loaded per station, enough for a day of 5-minute readings. Above it, hourly means are loaded."""
-STATION_CHARACTERS: Final = 256
 VALUE_MAX: Final = 1e300
 """Readings with larger values are not indexed, because their sums could overflow."""
 EARLIEST_S: Final = -5_364_662_400
@@ -93,6 +96,33 @@ _COLUMNS: Final = ["publisher", "time_accepted", "time_published", *ATTRIBUTE_CO
 DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _writing: weakref.WeakValueDictionary[Path, asyncio.Lock] = weakref.WeakValueDictionary()
 """A lock for each index file, because users with the same permission share a file."""
+
+
+@dataclass(slots=True)
+class _Additions:
+    """What some rows add to an index. Besides the stations, it has the part of each of their owners (`owners.py`)."""
+
+    readings: defaultdict[tuple[str, str], NewReadings] = field(default_factory=lambda: defaultdict(NewReadings))
+    """The numbers, by station and quantity."""
+    reports: defaultdict[Timeline, dict[int, object]] = field(default_factory=lambda: defaultdict(dict))
+    """The states, positions and groups."""
+    owners: defaultdict[str, dict[str, str]] = field(default_factory=lambda: defaultdict(dict))
+    """The names of the parts, by station and device."""
+
+    def part_of(self, station: str, device: str) -> str:
+        parts = self.owners[station]
+        if device not in parts:
+            parts[device] = part_name(station, device)
+        return parts[device]
+
+    def save(self, index: HistoryIndex, owner_keys: tuple[str, ...], raw_days: int) -> int:
+        """Add them to an index, and return how many values were skipped because it is full."""
+        owners = Owners(index)
+        owners.use_keys(owner_keys)
+        needless = owners.record(self.owners)
+        readings = {key: new for key, new in self.readings.items() if key[0] not in needless}
+        reports = {key: values for key, values in self.reports.items() if key.station not in needless}
+        return index.add(readings, raw_days) + index.timelines.add(reports, raw_days * DAY_MS)
 
 
 class History:
@@ -125,6 +155,9 @@ class History:
         self._applied: tuple[Path, str] | None = None  # an index, and the digest of the erasures that it has applied
         self.config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
+        keys = config.erasure_keys or config.device_keys
+        self._owner_keys = keys if len(keys) > 1 and self._columns.station in keys else ()
+        """The attributes that tell the devices of one station apart, or none if each station is one device."""
         self.extractor = Extractor(self._columns, self.quantities, limits)
         self._indexed = indexed or quantities
         self._indexer = self.extractor if indexed is None else Extractor(self._columns, indexed, limits)
@@ -371,30 +404,22 @@ class History:
     async def _index_rows(self, output: Log, slot: int, offsets: range, path: Path, permission: Permission) -> None:
         segments = output.segments(slot, offsets.start, offsets.stop)
         position = OutputPosition(offsets.stop, max((one.time_last_us for one in segments), default=0))
-        found: defaultdict[tuple[str, str], NewReadings] = defaultdict(NewReadings)
-        reports: defaultdict[Timeline, dict[int, object]] = defaultdict(dict)
-        raw_days = self.config.web.history.raw_days
+        additions = _Additions()
         async for table in tables_of(output, slot, offsets, _COLUMNS):
             if _has_attribute(table, self._needed):
-                await self._gather(table, permission, found, reports)
+                await self._gather(table, permission, additions)
 
         def save() -> int:
             with transaction(path, writes=True) as index:
-                left_out = index.add(found, raw_days) + index.timelines.add(reports, raw_days * DAY_MS)
+                left_out = additions.save(index, self._owner_keys, self.config.web.history.raw_days)
                 index.advance(slot, position)
             return left_out
 
         if await asyncio.to_thread(save):
             self._warn("has as many stations as it can hold; further ones have no charts")
 
-    async def _gather(
-        self,
-        table: pa.Table,
-        permission: Permission,
-        found: defaultdict[tuple[str, str], NewReadings],
-        reports: defaultdict[Timeline, dict[int, object]],
-    ) -> None:
-        """Add the rows that the visitor may see: numbers to `found`, and states, positions and groups to `reports`."""
+    async def _gather(self, table: pa.Table, permission: Permission, additions: _Additions) -> None:
+        """Add the rows that the visitor may see."""
         times = microseconds_in(table, "time_accepted"), microseconds_in(table, "time_published")
         rows = zip(attributes_in(table, with_content=True), table["publisher"].to_pylist(), *times, strict=True)
         needed, offer = self._needed, self._indexed_offer
@@ -410,25 +435,32 @@ class History:
             extract = self._indexer.extract(attributes, accepted_us / 1e6)
             if extract is None or len(station := extract.station) > STATION_CHARACTERS:
                 continue
-            if (fix := extract.fix) and fix.time_s >= EARLIEST_S:
-                self.notice_position(extract.source)
-                way = Timeline("position", offer if extract.source == "with_quantity" else extract.source, station)
-                reports[way][round(fix.time_s * 1000)] = fix.latitude, fix.longitude
-            for quantity, one in extract.measurements.items():
-                if quantity in self._indexed.seen:
-                    self.quantities.add(quantity)
-                if abs(one.value) > VALUE_MAX or one.time_s < EARLIEST_S:
-                    continue
-                time_ms = round(one.time_s * 1000)
-                if one.state is not None:
-                    reports[Timeline("state", quantity, station)][time_ms] = one.state
-                    continue
-                if quantity in self.extractor.groups:
-                    reports[Timeline("groups", quantity, station)][time_ms] = one.groups
-                new = found[station, quantity]
-                new.values[time_ms] = one.value
-                if one.latitude is not None:
-                    new.place = one.latitude, one.longitude
+            self._add(extract, station, offer, additions)
+            if self._owner_keys:
+                device = listed_name(attributes, self._owner_keys, publisher)
+                self._add(extract, additions.part_of(station, device), offer, additions)
+
+    def _add(self, extract: Extract, station: str, offer: str, additions: _Additions) -> None:
+        reports = additions.reports
+        if (fix := extract.fix) and fix.time_s >= EARLIEST_S:
+            self.notice_position(extract.source)
+            way = Timeline("position", offer if extract.source == "with_quantity" else extract.source, station)
+            reports[way][round(fix.time_s * 1000)] = fix.latitude, fix.longitude
+        for quantity, one in extract.measurements.items():
+            if quantity in self._indexed.seen:
+                self.quantities.add(quantity)
+            if abs(one.value) > VALUE_MAX or one.time_s < EARLIEST_S:
+                continue
+            time_ms = round(one.time_s * 1000)
+            if one.state is not None:
+                reports[Timeline("state", quantity, station)][time_ms] = one.state
+                continue
+            if quantity in self.extractor.groups:
+                reports[Timeline("groups", quantity, station)][time_ms] = one.groups
+            new = additions.readings[station, quantity]
+            new.values[time_ms] = one.value
+            if one.latitude is not None:
+                new.place = one.latitude, one.longitude
 
     def _warn(self, text: str) -> None:
         if text != self._warning:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from actors.services.web.history import timelines
+from actors.services.web.history.parts import new_id
 from cluster.errors import newer_format
 from cluster.readings.reading import Reading
 
@@ -48,6 +49,20 @@ from reading where series = ?1 and time > ?2 - {HOUR_MS} and time <= ?2
 on conflict (series, time) do update set n = excluded.n, low = excluded.low, sum = excluded.sum, high = excluded.high
 where excluded.n >= hour.n
 """
+
+# These add the series ?1 to the series ?2.
+_COPY_SERIES: Final = (
+    "replace into reading select ?2, time, value from reading where series = ?1",
+    """
+    insert into hour select ?2, time, n, low, sum, high from hour where series = ?1
+    on conflict (series, time) do update
+    set n = n + excluded.n, low = min(low, excluded.low), sum = sum + excluded.sum, high = max(high, excluded.high)
+    """,
+    """
+    update series set lat = old.lat, lon = old.lon from series as old
+    where series.id = ?2 and old.id = ?1 and old.lat is not null
+    """,
+)
 
 
 class OutputPosition(NamedTuple):
@@ -147,7 +162,8 @@ class HistoryIndex:
 
     def quantities(self) -> list[str]:
         """Return the quantities that have readings, in the order of their first."""
-        return [name for (name,) in self._execute("select quantity from series group by 1 order by min(id)")]
+        statement = "select quantity from series where id > 0 group by 1 order by min(id)"
+        return [name for (name,) in self._execute(statement)]
 
     def advance(self, slot: int, position: OutputPosition) -> None:
         """Save the read position in one exit point's log, after all readings before it have been added."""
@@ -182,10 +198,28 @@ class HistoryIndex:
             self._execute(f"delete from {table} where {owner} in (select id from {owner} {chosen})", names)
         return sum(self._execute(f"delete from {one} {chosen}", names).rowcount for one in ("series", "timeline")) > 0
 
+    def copy(self, source: str, target: str) -> None:
+        """Add all that is stored of one station to another."""
+        for quantity in self._quantities:
+            if (old := self.series(source, quantity)) is None:
+                continue
+            if (new := self.series(target, quantity) or self._new_series(target, quantity)) is not None:
+                self._copy_series(old, new)
+        self.timelines.copy(source, target)
+
+    def _copy_series(self, old: int, new: int) -> None:
+        times = "select time from reading where series = ? intersect select time from reading where series = ?"
+        replaced_hours = {hour_end(time_ms) for (time_ms,) in self._execute(times, (old, new))}
+        for statement in _COPY_SERIES:
+            self._execute(statement, (old, new))
+        for hour in replaced_hours:  # the sum of the two aggregates includes the readings that were replaced
+            self._execute("delete from hour where series = ? and time = ?", (new, hour))
+            self._execute(_SUM_UP_HOUR, (new, hour))
+
     def _new_series(self, station: str, quantity: str) -> int | None:
-        if (self._integer("select max(id) from series") or 0) >= SERIES_MAX:
-            return None
-        return self._execute("insert into series (station, quantity) values (?, ?)", (station, quantity)).lastrowid
+        if (series := new_id(self.database, "series", station, SERIES_MAX)) is not None:
+            self._execute("insert into series (id, station, quantity) values (?, ?, ?)", (series, station, quantity))
+        return series
 
     def series(self, station: str, quantity: str) -> int | None:
         return self._integer("select id from series where station = ? and quantity = ?", station, quantity)
@@ -241,7 +275,7 @@ class HistoryIndex:
         reading.
         """
         found = []
-        stations = self._execute("select id, station, lat, lon from series where quantity = ?", (quantity,))
+        stations = self._execute("select id, station, lat, lon from series where quantity = ? and id > 0", (quantity,))
         for series, station, latitude, longitude in stations.fetchall():
             # The series' place has no time, so it may be older than the visitor may see.
             place = (latitude, longitude) if self._after_ms is None else (None, None)

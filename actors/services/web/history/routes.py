@@ -12,7 +12,8 @@ from aiohttp import web
 from msgspec import Meta
 
 from actors.services.web.guard import visitor_address
-from actors.services.web.history.follower import EARLIEST_S, STATION_CHARACTERS, History
+from actors.services.web.history.follower import EARLIEST_S, History
+from actors.services.web.history.parts import STATION_CHARACTERS
 from actors.services.web.history.sheet import attachment, csv_of
 from actors.services.web.history.thinning import DAYS_MAX, Chart
 from actors.services.web.history.timelines import Report

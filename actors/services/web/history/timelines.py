@@ -7,12 +7,15 @@ that is reported every second costs as much to show as its changes. Reports may 
 import sqlite3
 from collections.abc import Iterable, Mapping
 from itertools import groupby
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, get_args
 
 import msgspec
 
+from actors.services.web.history.parts import new_id
+
 TIMELINES_MAX = 400_000
 """Maximum number of timelines. Reports for further ones are skipped."""
+LATEST_MS: Final = 1 << 62
 
 SCHEMA: Final = """
 create table if not exists timeline (
@@ -69,12 +72,9 @@ class Timelines:
         execute, left_out = self._database.execute, 0
         sources = self.quantities("position")
         for key, values in reports.items():
-            number = self.id_of(key)
-            if number is None:
-                if (execute("select max(id) from timeline").fetchone()[0] or 0) >= TIMELINES_MAX:
-                    left_out += len(values)
-                    continue
-                number = execute("insert into timeline values (null, ?, ?, ?)", key).lastrowid
+            if (number := self.id_of(key) or self._new_timeline(key)) is None:
+                left_out += len(values)
+                continue
             (newest,) = execute("select max(time) from report where timeline = ?", (number,)).fetchone()
             rows = [(number, time_ms, msgspec.json.encode(value).decode()) for time_ms, value in values.items()]
             self._database.executemany("replace into report values (?, ?, ?, 0)", rows)
@@ -92,14 +92,30 @@ class Timelines:
                     execute(expired, (one, float(last - keep_ms)))
         return left_out
 
+    def copy(self, source: str, target: str) -> None:
+        """Add the timelines of one station to those of another."""
+        execute = self._database.execute
+        for key in (Timeline(kind, one, source) for kind in get_args(Kind) for one in self.quantities(kind)):
+            if (old := self.id_of(key)) is None:
+                continue
+            copy = key._replace(station=target)
+            if (new := self.id_of(copy) or self._new_timeline(copy)) is not None:
+                execute("replace into report select ?, time, value, changed from report where timeline = ?", (new, old))
+                execute(_CORRECT_CHANGED_FLAGS, (new, -LATEST_MS, LATEST_MS))
+
+    def _new_timeline(self, key: Timeline) -> int | None:
+        if (number := new_id(self._database, "timeline", key.station, TIMELINES_MAX)) is not None:
+            self._database.execute("insert into timeline values (?, ?, ?, ?)", (number, *key))
+        return number
+
     def quantities(self, kind: Kind) -> list[str]:
         return distinct_quantities(self._database, f"timeline where kind = '{kind}' and")
 
     def stations(self, kind: Kind, quantity: str, most: int = -1) -> list[str]:
-        statement = "select station from timeline where kind = ? and quantity = ? limit ?"
+        statement = "select station from timeline where kind = ? and quantity = ? and id > 0 limit ?"
         return [station for (station,) in self._database.execute(statement, (kind, quantity, most))]
 
-    def newest(self, key: Timeline, count: int = 1, until_ms: int = 1 << 62) -> list[Report]:
+    def newest(self, key: Timeline, count: int = 1, until_ms: int = LATEST_MS) -> list[Report]:
         """Return the last reports up to a time, oldest first."""
         return self._reports("time <= ? order by time desc limit ?", key, until_ms, count)[::-1]
 
