@@ -22,7 +22,7 @@ from cluster.spark.pipeline.scanning import Scanner, Source
 from cluster.spark.pipeline.series import Keys
 from cluster.spark.pipeline.state import Change
 from cluster.spark.pipeline.stored import is_older
-from cluster.spark.pipeline.windows import NONE, Readings, Windows, absorbed, joined, summarise, union
+from cluster.spark.pipeline.windows import NONE, Readings, Windows, absorbed, joined, summarise, union, window_ids
 
 Range = tuple[int, int]
 """An inclusive range of moments (`periods.py`)."""
@@ -123,7 +123,7 @@ class Computation:
         """
         firsts = np.flatnonzero(run_starts(readings.series, readings.starts))
         lengths = run_lengths(firsts, len(readings.times))
-        ids = np.repeat(Windows.blank(readings.series[firsts], readings.starts[firsts])["id"], lengths)
+        ids = np.repeat(window_ids(readings.series[firsts], readings.starts[firsts]), lengths)
         at = np.searchsorted(expired["id"], ids)
         first_times, last_times = (expired[name].take(at, mode="clip") for name in ("_first_time", "_last_time"))
         is_inside = is_in(ids, expired["id"]) & (first_times <= readings.times) & (readings.times <= last_times)

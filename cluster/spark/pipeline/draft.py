@@ -23,8 +23,20 @@ from cluster.spark.pipeline.files import DataFile
 from cluster.spark.pipeline.folder import Folder
 from cluster.spark.pipeline.periods import END_US, Grid
 from cluster.spark.pipeline.series import Keys, Series
-from cluster.spark.pipeline.stored import NAMING, conformed, rows_of, windows_of
-from cluster.spark.pipeline.windows import NONE, NUMBERS, Reach, Windows, keep_expired_steps, reach, settle, union
+from cluster.spark.pipeline.stored import NAMING, conformed, names_of, rows_of, windows_of
+from cluster.spark.pipeline.windows import (
+    NEIGHBOURS,
+    NONE,
+    NUMBERS,
+    Reach,
+    Windows,
+    are_near,
+    keep_expired_steps,
+    reach,
+    settle,
+    union,
+    window_ids,
+)
 
 CACHED_FILES = 24
 
@@ -74,9 +86,8 @@ class Draft:
         return list(self._stored_files.difference(self.files))
 
     def find(self, wanted: Windows) -> Windows:
-        search = _Search(self.series, wanted)
-        found = union(*(self._load(one, search) for one in self._files_with(wanted)))
-        return found.where(found.among(wanted))
+        search = _Search(self.series, wanted, neighbours=0)
+        return union(*(self._load(one, search) for one in self._files_with(wanted)))
 
     def between(self, low: int, high: int, keys: Keys) -> Iterator[Windows]:
         """Yield the windows that start in a range of time, one file at a time."""
@@ -97,7 +108,7 @@ class Draft:
         """Store and delete windows, and correct the public columns of their neighbours."""
         if not len(touched := union(windows, gone)):
             return
-        search = _Search(self.series, touched)
+        search = _Search(self.series, touched, NEIGHBOURS)
         stored, chain, is_affected = self._with_neighbours(windows, gone, search)
         self._settle(chain)
         if self._expires:
@@ -212,15 +223,17 @@ class Draft:
             self._write(pa.concat_tables(map(self._read, small)), small)
 
     def _load(self, file: DataFile, search: _Search) -> Windows:
-        """Read a file of aggregates, and return its windows that belong to the series in `search`."""
+        """Read a file of aggregates, and return the windows of `search`, with those that may be their neighbours."""
         if not self._has_any(file, search.hashes):
             return NONE
         rows = self._read(file)
         indexes = np.flatnonzero(search.keys.select(rows["key"]))
-        windows = windows_of(rows.take(indexes), self.series)
-        is_searched = is_in(windows["series"], search.series)
-        search.loaded[file] = windows["id"][is_searched], indexes[is_searched]
-        return windows.where(is_searched)
+        series, starts = names_of(rows.select(NAMING).take(indexes), self.series)
+        ids = window_ids(series, starts)
+        order = np.argsort(ids, kind="stable")
+        order = order[is_in(series[order], search.series) & are_near(ids[order], search.touched, search.neighbours)]
+        search.loaded[file] = ids[order], indexes[order]
+        return windows_of(rows.take(indexes[order]), self.series)
 
     def _has_any(self, file: DataFile, hashes: Integers) -> bool:
         if file.path not in self._series_in:
@@ -258,13 +271,14 @@ class Draft:
 class _Search:
     """The series of some windows, and where their stored windows have been found."""
 
-    def __init__(self, numbering: Series, touched: Windows) -> None:
+    def __init__(self, numbering: Series, touched: Windows, neighbours: int) -> None:
         self.touched = touched
+        self.neighbours = neighbours  # how many windows before and after each touched one are wanted too
         self.series = touched["series"][run_starts(touched["series"])]
         keys, quantities = numbering.columns(self.series)
         self.keys, self.hashes = Keys(only=keys.unique()), _hashes(keys, quantities)
         self.loaded: dict[DataFile, tuple[Integers, Integers]] = {}
-        """The ids of the windows that each file has of these series, and their indexes among its rows."""
+        """The ids of the windows that have been loaded from each file, and their indexes among its rows."""
 
     def hashes_of(self, series: Integers) -> Integers:
         return self.hashes[np.searchsorted(self.series, series)]

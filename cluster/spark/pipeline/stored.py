@@ -6,7 +6,7 @@ A window from an earlier format lacks some fields. Unless its rows have expired,
 import numpy as np
 import pyarrow as pa
 
-from cluster.spark.pipeline.arrays import ARROW_TYPES, Flags, integers
+from cluster.spark.pipeline.arrays import ARROW_TYPES, Flags, Integers, integers
 from cluster.spark.pipeline.columns import AGGREGATE, EDGES, START, VERSION
 from cluster.spark.pipeline.periods import BEGIN_US, END_US
 from cluster.spark.pipeline.series import Series
@@ -47,10 +47,15 @@ def is_older(windows: Windows) -> Flags:
     return np.asarray(np.isnan(windows["_inner_gap_s"]))
 
 
+def names_of(rows: pa.Table, series: Series) -> tuple[Integers, Integers]:
+    """Return the series and the start of each conformed row."""
+    keys, quantities = series.keys.number_column(rows["key"]), series.quantities.number_column(rows["quantity"])
+    return series.number(keys, quantities), integers(rows[START])
+
+
 def windows_of(rows: pa.Table, series: Series) -> Windows:
     """Return the windows of conformed rows, in the order of the rows."""
-    keys, quantities = series.keys.number_column(rows["key"]), series.quantities.number_column(rows["quantity"])
-    windows = Windows.blank(series.number(keys, quantities), integers(rows[START]))
+    windows = Windows.blank(*names_of(rows, series))
     for name in NUMBERS:
         windows[name] = (
             integers(rows[name], _UNKNOWN_TIMES.get(name, 0)) if name in INTEGERS else np.asarray(rows[name])

@@ -29,6 +29,8 @@ from cluster.spark.pipeline.periods import BEGIN_US, MINUTE_US, SECOND_US
 
 LOOK_BACK = 3
 """The number of earlier readings on which a step depends."""
+NEIGHBOURS = LOOK_BACK + 1
+"""The most windows on each side of a changed one that are needed to settle all that it affects (`reach`)."""
 COUNTED = ("increase", "resets", "strays")
 """The sums over a window's steps. `_inner_increase` and so on have the part of its inner steps."""
 NUMBERS = [name for name, kind in AGGREGATE.items() if kind != "string"]
@@ -40,11 +42,15 @@ _REDUCTIONS: dict[str, np.ufunc] = {"min": np.minimum, "max": np.maximum, "sum":
 _MINUTE_BITS = 33  # enough for the minutes of the years 1 to 9999
 
 
+def window_ids(series: Integers, starts: Integers) -> Integers:
+    """Pack the number of each window's series above its start minute."""
+    return np.asarray(series << _MINUTE_BITS | (starts - BEGIN_US) // MINUTE_US)
+
+
 class Windows:
     """Windows with the fields `id`, `series` and NUMBERS. Unless stated otherwise, they are unique and sorted by `id`.
 
-    An `id` packs the series' number above the window's start minute. Each field is contiguous, because arithmetic on
-    NumPy's record arrays is several times slower.
+    Each field is contiguous, because arithmetic on NumPy's record arrays is several times slower.
     """
 
     def __init__(self, fields: Integers) -> None:
@@ -54,7 +60,7 @@ class Windows:
     def blank(cls, series: Integers, starts: Integers) -> Windows:
         windows = cls(np.zeros((len(_PLACES), len(series)), np.int64))
         windows["series"], windows[START] = series, starts
-        windows["id"] = series << _MINUTE_BITS | (starts - BEGIN_US) // MINUTE_US
+        windows["id"] = window_ids(series, starts)
         return windows
 
     @classmethod
@@ -261,7 +267,6 @@ def reach(chain: Windows, touched: Windows) -> Reach:
     # A window's first value decides whether the one before it is a stray, and its last ones affect the next steps.
     first = np.maximum(own_first - 1, series_first)
     stop = np.minimum(np.searchsorted(offsets, offsets[own_stop] + LOOK_BACK), series_stop)
-    depth = np.bincount(first, minlength=len(chain) + 1) - np.bincount(stop, minlength=len(chain) + 1)
     # The affected windows have neighbours of their own. If the chain lacks one, any other window may be it.
     earliest = np.searchsorted(offsets, offsets[first] - LOOK_BACK, "right") - 1
     starts = np.append(chain[START], 0)
@@ -269,7 +274,19 @@ def reach(chain: Windows, touched: Windows) -> Reach:
     highs = np.where(stop < series_stop, starts[stop], np.iinfo(np.int64).max)
     # Merge the overlapping ranges of a series, whose bounds only rise.
     is_apart = run_starts(series) | (lows >= np.roll(highs, 1))
-    return Reach(np.cumsum(depth)[:-1] > 0, series[is_apart], lows[is_apart], highs[np.roll(is_apart, -1)])
+    return Reach(_covered(first, stop, len(chain)), series[is_apart], lows[is_apart], highs[np.roll(is_apart, -1)])
+
+
+def are_near(ids: Integers, touched: Windows, places: int) -> Flags:
+    """Mark the sorted ids that are those of touched windows, or at most so many places before or after one."""
+    first, stop = (np.searchsorted(ids, touched["id"], side) for side in ("left", "right"))
+    return _covered(np.maximum(first - places, 0), np.minimum(stop + places, len(ids)), len(ids))
+
+
+def _covered(firsts: Integers, stops: Integers, count: int) -> Flags:
+    """Mark which of `count` places are in one of the ranges, which may overlap."""
+    depth = np.bincount(firsts, minlength=count + 1) - np.bincount(stops, minlength=count + 1)
+    return np.asarray(np.cumsum(depth)[:-1] > 0)
 
 
 def _steps(values: Values, is_first: Flags) -> dict[str, Values]:
