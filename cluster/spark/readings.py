@@ -98,6 +98,8 @@ def readings_by(
     """Like `readings`, with all the conventions that `kittiwake analyse` has options for."""
     if taken := [name for name in extra if name.lower() in READING]:
         raise SparkError(f"readings: extra: the result already has the column {taken[0]}")
+    if invalid := [name for name, one in extra.items() if not isinstance(one, Column)]:
+        raise SparkError(f"readings: extra: {invalid[0]} needs a column, such as text({invalid[0]!r})")
     found = measured(publications(rows, columns), columns, extra)
     if not rows.isStreaming:
         return latest(found)

@@ -131,9 +131,10 @@ def test_clocks_that_are_ahead_do_not_silence_the_others(spark: SparkSession, tm
     out = write(tmp_path / "out", city(), rows_each=250)
     limits = Limits(limits=(Limit(name="any", set="A", quantity="no2", averaging="hour", value=1),))
     options = JobOptions(columns=ReadingColumns(timezone="Europe/Berlin"), limits=limits)
-    log = plain(out, maxFilesPerTrigger="1").follow(spark, running.columns_of("exceedances"))
+    source = plain(out, maxFilesPerTrigger="1")
     seen: dict[str, running.Progress] = {}
-    running.follow(running.start("exceedances", log, options, tmp_path, trigger_s=None), seen.update, lambda: False)
+    queries = running.start("exceedances", spark, source, options, tmp_path, trigger_s=None)
+    running.follow(queries, seen.update, lambda: False)
     assert [(one.late, one.times.ahead, one.times.publications) for one in seen.values()] == [(0, 1, 692)]
     hours = tables.read(tmp_path, exceedances.EXCEEDANCES).to_pylist()
     for name in range(1, 6):

@@ -326,7 +326,7 @@ def follow(
     """Run a streaming job until it catches up, and return the number of batches."""
     if isinstance(source, Path):
         source = plain(source)
-    queries = running.start(name, source.follow(spark, running.columns_of(name)), options, folder, trigger_s=None)
+    queries = running.start(name, spark, source, options, folder, trigger_s=None)
     seen: dict[str, running.Progress] = {}
     running.follow(queries, seen.update, lambda: False)
     slowest = min(seen.values(), key=lambda one: one.batch)
@@ -348,7 +348,7 @@ def test_a_stream_and_a_finished_run_do_not_mix(spark: SparkSession, log: Path, 
     with pytest.raises(SparkError, match="a stream updates this table"):
         running.run_batch("delay", source.read(spark), OPTIONS, followed)
     with pytest.raises(SparkError, match="without a stream checkpoint"):
-        running.start("topk", source.follow(spark), OPTIONS, done, trigger_s=None)
+        running.start("topk", spark, source, OPTIONS, done, trigger_s=None)
 
 
 def test_topk_takes_a_late_reading_and_minds_no_batch_twice(spark: SparkSession, tmp_path: Path) -> None:
@@ -373,6 +373,19 @@ def test_streams_count_a_reading_that_is_sent_again_once(spark: SparkSession, do
             follow(spark, name, out, folder, msgspec.structs.replace(OPTIONS, watermark_s=100 * made.HOUR))
     hourly_rows = [row for row in table(done, exceedances.EXCEEDANCES) if row["limit"] == "NO2 hour"]
     assert table(folder, exceedances.EXCEEDANCES) == hourly_rows
+    names = ("quantity", "start", "rank", "value", "station", "time")
+    assert [tuple(row[name] for name in names) for row in table(folder, topk.TOP)] == top_plainly()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["parquet", "kittiwake"])
+def test_topk_brings_back_what_a_wrong_value_had_displaced(spark: SparkSession, tmp_path: Path, kind: str) -> None:
+    out, folder = tmp_path / "out", tmp_path / "top"
+    wrong = sorted(range(len(CITY)), key=lambda place: CITY[place].value)[:3]
+    first = [made.row(replace(CITY[at], value=9999), at) if at in wrong else row for at, row in enumerate(ROWS)]
+    for sent in (first, [ROWS[place] for place in wrong]):
+        made.write(out, sent, slots=1)
+        follow(spark, "topk", running.Input(path=str(out), format=kind), folder)
     names = ("quantity", "start", "rank", "value", "station", "time")
     assert [tuple(row[name] for name in names) for row in table(folder, topk.TOP)] == top_plainly()
 

@@ -33,8 +33,8 @@ def test_a_job_that_retention_has_overtaken_resumes(spark: SparkSession, tmp_pat
     log, folder = tmp_path / "log", tmp_path / "to"
 
     def run(**options: str) -> None:
-        rows = running.Input(path=str(log), options=options).follow(spark, running.columns_of("delay"))
-        running.follow(running.start("delay", rows, JobOptions(), folder, trigger_s=None), id, bool)
+        source = running.Input(path=str(log), options=options)
+        running.follow(running.start("delay", spark, source, JobOptions(), folder, trigger_s=None), id, bool)
 
     append(log, 0, readings(0, 10))
     run()

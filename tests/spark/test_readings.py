@@ -169,6 +169,7 @@ def test_a_local_time_counts_in_the_time_zone_and_no_pass_replaces_the_other(spa
         ({"watermark": "soon"}, "watermark: 'soon' is not a duration"),
         ({"watermark": -1}, "negative"),
         ({"extra": {"Time": None}}, "already has the column Time"),
+        ({"extra": {"tariff": "tariff"}}, "tariff needs a column"),
         ({}, "lacks these columns of the matched output: time_accepted, slot"),
     ],
 )

@@ -276,8 +276,7 @@ def _run_stream(
         show(_describe(source, progress_by_stream))
 
     with _signals() as stopped, spark_session(f"kittiwake analyse {name}", memory) as spark, show:
-        log = source.follow(spark, running.columns_of(name))
-        running.follow(running.start(name, log, options, folder, trigger_s=trigger_s), look, stopped)
+        running.follow(running.start(name, spark, source, options, folder, trigger_s=trigger_s), look, stopped)
         times = max((one.times for one in seen.values()), key=lambda one: one.publications)
         notes = times.words(options.columns)
     _show_notes(name, notes)

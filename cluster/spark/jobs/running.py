@@ -7,6 +7,8 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from datetime import datetime
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 
@@ -59,10 +61,14 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     options: Mapping[str, str] = msgspec.field(default_factory=dict)
     """Data source options, such as `filter`."""
 
-    def read(self, spark: SparkSession, columns: Sequence[str] | None = None) -> DataFrame:
+    def read(
+        self, spark: SparkSession, columns: Sequence[str] | None = None, since: datetime | None = None
+    ) -> DataFrame:
         if self.format == "kittiwake":
-            return frames.read(spark, self.path, columns=columns, more=self.options, native=True)
+            return frames.read(spark, self.path, columns=columns, since=since, more=self.options, native=True)
         frame = spark.read.format(self.format).options(**self.options).load(self.path)
+        if since is not None:
+            frame = frame.where(frame["time_accepted"] >= since)
         return frame if columns is None else _selected(frame, columns)
 
     def replanning[Result](self, job: Callable[[], Result]) -> Result:
@@ -115,15 +121,15 @@ def run_batch(name: str, log: DataFrame, options: JobOptions, folder: Path, say:
 
 
 def start(
-    name: str, log: DataFrame, options: JobOptions, folder: Path, *, trigger_s: float | None
+    name: str, spark: SparkSession, source: Input, options: JobOptions, folder: Path, *, trigger_s: float | None
 ) -> list[StreamingQuery]:
     """Start a job's streaming queries. If `trigger_s` is None, they process the available rows and stop."""
     queries = []
-    for stream in JOBS[name].follow(log, options):
+    for stream in JOBS[name].follow(source.follow(spark, columns_of(name)), options):
         tables.check_stream(folder, stream.table)
         writer = stream.frame.writeStream.queryName(stream.table.name).outputMode(stream.mode)
         writer = writer.option("checkpointLocation", spark_path(tables.checkpoint(folder, stream.table)))
-        writer = writer.foreachBatch(_applier(stream, folder))
+        writer = writer.foreachBatch(_applier(stream, source, columns_of(name), folder))
         if trigger_s is None:
             writer = writer.trigger(availableNow=True)
         else:
@@ -182,8 +188,12 @@ def overtaken(source: Input, name: str, folder: Path) -> int:
     return missed
 
 
-def _applier(stream: Stream, folder: Path) -> Callable[[DataFrame, int], None]:
+def _applier(stream: Stream, source: Input, columns: Sequence[str], folder: Path) -> Callable[[DataFrame, int], None]:
     def apply(rows: DataFrame, number: int) -> None:
+        if stream.with_past is not None:
+            read_past = partial(source.read, rows.sparkSession, columns)
+            source.replanning(partial(stream.with_past, rows, read_past, folder))
+            return
         if stream.on_frame is not None:
             stream.on_frame(rows, number, folder)
             return

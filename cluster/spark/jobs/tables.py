@@ -13,6 +13,7 @@ import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 from pathlib import Path
 
 import pyarrow as pa
@@ -30,6 +31,8 @@ CHECKPOINTS = "_checkpoints"
 MONTH = "month"
 PART = "part.parquet"
 
+type ReadPast = Callable[[datetime], DataFrame]
+"""Returns a batch of the input's rows that were accepted at a time or later."""
 Apply = Callable[[pa.Table, int, Path], None]
 
 
@@ -62,6 +65,8 @@ class Stream:
     """An idempotent writer, called with (Arrow table, batch id, results folder). The default upserts by key."""
     on_frame: Callable[[DataFrame, int, Path], None] | None = None
     """An idempotent writer, called with (DataFrame, batch id, results folder). Replaces `apply` if set."""
+    with_past: Callable[[DataFrame, ReadPast, Path], None] | None = None
+    """The same for a writer that may need earlier rows again, called with (DataFrame, ReadPast, results folder)."""
 
 
 def write(result: FinishedTable, folder: Path) -> Path:

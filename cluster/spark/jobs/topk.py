@@ -6,10 +6,12 @@ offset.
 
 Readings are first reduced to the top k per slide. A stream merges each micro-batch with the stored table, so it needs
 no other state and no watermark. Readings are identified by slot and offset, so replaying a batch is harmless. A
-reading that is sent again replaces the stored one. If its value is lower, the reading that should move up is gone.
+reading that is sent again replaces the stored one. If its value is lower, another may move up that is not stored, so
+the stream reads the input of those windows again.
 """
 
 from collections.abc import Collection
+from datetime import timedelta
 from pathlib import Path
 
 import pyarrow as pa
@@ -22,13 +24,15 @@ from cluster.helpers.files import exists
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import COLUMNS as COLUMNS
 from cluster.spark.jobs.readings import station_readings
-from cluster.spark.jobs.tables import MONTH, PART, FinishedTable, Stream, Table, replace_file
+from cluster.spark.jobs.tables import MONTH, PART, FinishedTable, ReadPast, Stream, Table, replace_file
 from cluster.spark.readings import latest
 
 TOP = Table("topk", ("quantity", "start", "rank"), month_of="start")
 
 type _Place = tuple[int, int, str]
 """A reading's slot, offset and quantity."""
+_IDENTITY = ["station", "quantity", "time"]
+_STORED = [*_IDENTITY, "value", "slot", "offset"]
 
 
 def top(found: DataFrame, k: int, window_s: int, slide_s: int) -> DataFrame:
@@ -65,28 +69,40 @@ def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
 
 
 def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
+    def apply(rows: DataFrame, read_past: ReadPast, folder: Path) -> None:
+        fresh, replaced = _changes(rows, options, folder)
+        lowered = replaced.filter(pc.field("new_value") < pc.field("value"))
+        if len(lowered):
+            both = rows.unionByName(_neighbours(lowered, read_past, options))
+            fresh, replaced = _changes(both.dropDuplicates(["slot", "offset", "quantity"]), options, folder)
+        merge(folder, fresh, options.k, {(one["slot"], one["offset"], one["quantity"]) for one in replaced.to_pylist()})
 
-    def on_frame(rows: DataFrame, number: int, folder: Path) -> None:
-        rows = latest(rows, device="station").cache()
-        try:
-            fresh = top(rows, options.k, options.window_s, options.slide_s).toArrow()
-            merge(folder, fresh, options.k, _replaced(folder, fresh, rows))
-        finally:
-            rows.unpersist()
-
-    return [Stream(TOP, station_readings(log, options.columns), mode="append", on_frame=on_frame)]
+    return [Stream(TOP, station_readings(log, options.columns), mode="append", with_past=apply)]
 
 
-def _replaced(folder: Path, fresh: pa.Table, found: DataFrame) -> set[_Place]:
-    """Return the stored readings, in the months of the `fresh` rows, that have the identity of one in `found`."""
-    identity = ["station", "quantity", "time"]
-    files = (_file(folder, month) for month in set(pc.strftime(fresh["start"], "%Y-%m").to_pylist()))
-    stored = [pq.ParquetFile(one).read([*identity, "slot", "offset"]) for one in files if exists(one)]
-    if not stored:
-        return set()
-    known = F.broadcast(found.sparkSession.createDataFrame(pa.concat_tables(stored)))
-    same = found.where("has_identity").select(*identity).join(known, identity)
-    return {(one.slot, one.offset, one.quantity) for one in same.select("slot", "offset", "quantity").collect()}
+def _changes(rows: DataFrame, options: JobOptions, folder: Path) -> tuple[pa.Table, pa.Table]:
+    """Return the highest of some readings by window, and the stored readings that they replace, with `new_value`."""
+    found = latest(rows, device="station").cache()
+    try:
+        fresh = top(found, options.k, options.window_s, options.slide_s).toArrow()
+        files = (_file(folder, month) for month in set(pc.strftime(fresh["start"], "%Y-%m").to_pylist()))
+        stored = [pq.ParquetFile(one).read(_STORED) for one in files if exists(one)]
+        if not stored:
+            return fresh, fresh.select(_STORED).append_column("new_value", fresh["value"]).slice(0, 0)
+        known = F.broadcast(found.sparkSession.createDataFrame(pa.concat_tables(stored)))
+        new = found.where("has_identity").select(*_IDENTITY, F.col("value").alias("new_value"))
+        return fresh, new.join(known, _IDENTITY).toArrow()
+    finally:
+        found.unpersist()
+
+
+def _neighbours(lowered: pa.Table, read_past: ReadPast, options: JobOptions) -> DataFrame:
+    """Read again the readings that can share a window with one of the `lowered`."""
+    window = timedelta(seconds=options.window_s)
+    first, last = pc.min(lowered["time"]).as_py() - window, pc.max(lowered["time"]).as_py() + window
+    found = station_readings(read_past(first - timedelta(seconds=options.columns.ahead_s)), options.columns)
+    quantities = lowered["quantity"].unique().to_pylist()
+    return found.where(F.col("quantity").isin(quantities) & F.col("time").between(first, last))
 
 
 def _file(folder: Path, month: str) -> Path:
