@@ -141,6 +141,9 @@ def interleaved(parts: Sequence[CounterPart], first: CounterPart, last: CounterP
     The order of their values is unknown, so one part stands for all. It is extended to the first and the last value,
     which gives its own ends the neighbours that reveal a stray. If there was a reset, the part that has counted most
     has seen most of what preceded it. Otherwise the parts differ only by strays that they have taken for resets.
+
+    Of the parts that agree, the one that holds back least is chosen. For a part that ends early, the step to the last
+    value can be large enough to be held, although another part has seen the values in between.
     """
     candidates = []
     for part in parts:
@@ -149,4 +152,7 @@ def interleaved(parts: Sequence[CounterPart], first: CounterPart, last: CounterP
         extended.extend(CounterPart(head=() if part is last else last.context[-1:]))
         candidates.append(extended)
     choose = max if any(part.has_reset() for part in parts) else min
-    return choose(candidates, key=CounterPart.whole_increase)
+    best = choose(candidates, key=CounterPart.whole_increase)
+    tolerance = ROUNDING * max(map(abs, (*best.head, *best.context)), default=0)
+    agreeing = [one for one in candidates if abs(one.whole_increase() - best.whole_increase()) <= tolerance]
+    return min(agreeing, key=lambda one: abs(held_step(one.context)), default=best)  # infinite increases never agree

@@ -1,7 +1,7 @@
 """Compares `increase` in every form of rule with the definition, on counters with strays, resets and idle times."""
 
 import random
-from itertools import accumulate, pairwise
+from itertools import accumulate, pairwise, permutations
 
 import msgspec
 import numpy as np
@@ -169,6 +169,21 @@ def test_summaries_of_any_length_merge_in_either_order(seed):
         for begin, end in order:
             whole.merge("increase", summarised(values[begin:end], begin))
         assert whole.result("increase") == increase(values)
+
+
+@pytest.mark.parametrize("step", [1, 0.1])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_overlapping_summaries_of_a_steady_meter_give_last_minus_first_in_any_order(seed, step):
+    rng = random.Random(seed)
+    readings = [(at, 1000 + step * at) for at in range(301)]
+    cut, begin = rng.randrange(1, 300), rng.randrange(298)
+    routes = rng.choice([[readings], [readings[:cut], readings[cut:]], [readings[::2], readings[1::2]]])
+    routes += [readings[begin : begin + 3], sorted(rng.sample(readings, 5))]
+    for order in permutations(routes):
+        whole = Endpoints()
+        for route in order:
+            whole.merge("increase", summary_of(route))
+        assert whole.result("increase") == pytest.approx(300 * step)
 
 
 def through_gateways(values, rng, gateways):
