@@ -526,7 +526,7 @@ def _add_columns(
             continue
         decimal = "."
         if kind is ColumnKind.NUMBER:
-            decimal = _decimal_mark(name, column, own_marks, file_marks, form.separator == ";", options, source)
+            decimal = _decimal_mark(name, column, own_marks, file_marks, form.separator, options, source)
         elif name not in options.text and column.count(*NUMBERS, "measured"):
             as_text.append(name)
         form.columns.append(Column(name, kind, decimal, len(names), is_padded=name in padded))
@@ -536,14 +536,14 @@ def _add_columns(
 
 
 def _decimal_mark(
-    name: str, evidence: Evidence, own: str, file_marks: set[str], semicolons: bool, options: TableOptions, source: str
+    name: str, evidence: Evidence, own: str, file_marks: set[str], separator: str, options: TableOptions, source: str
 ) -> str:
     """Determine a numeric column's decimal mark.
 
     Args:
         own: The decimal marks in this column's unambiguous cells.
         file_marks: The decimal marks in the unambiguous cells of all columns.
-        semicolons: Whether the separator is `;`, as in the countries that write decimal commas.
+        separator: The file's separator. The countries that write decimal commas use `;`.
 
     Raises:
         ReadingsError: The column is ambiguous, or an option for several files contradicts this file.
@@ -555,9 +555,13 @@ def _decimal_mark(
         return own
     if options.decimal is not None and not options.is_shared:
         return options.decimal
-    implied = None if own else _implied_mark(doubts, "whole" in evidence.counts, file_marks, semicolons)
-    if not doubts:
-        return implied or options.decimal or "."
+    implied = None if own else _implied_mark(doubts, "whole" in evidence.counts, file_marks, separator == ";")
+    if not doubts:  # the sample has only integers, so the mark is for the cells after it
+        if file_marks and implied:
+            return implied
+        if options.decimal == separator == ",":
+            return ".,"  # the option settles `"1,234"`, but must not change `1.234` in a comma-separated file
+        return options.decimal or "."
     line, cell = evidence.examples[doubts[0]]
     mark = "," if "," in cell else "."
     other_mark = "." if mark == "," else ","

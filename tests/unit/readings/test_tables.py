@@ -373,3 +373,17 @@ def test_a_decimal_mark_for_several_files_changes_no_file_that_is_clear(tmp_path
     with pytest.raises(ReadingsError, match=r"c\.csv:2: kwh is '100.125', .* but 100125 with --decimal ,"):
         open_readings(tmp_path, table=commas)
     assert [one["kwh"] for one in open_readings(tmp_path / "c.csv", table=commas)] == [100125]
+
+
+@pytest.mark.parametrize(
+    ("separator", "cell", "value"),
+    [("\t", "1,234", 1.234), (";", "1,234", 1.234), (",", '"1,234"', 1.234), (",", "1.234", 1.234)],
+)
+def test_a_decimal_mark_for_several_files_applies_after_a_sample_of_integers(
+    tmp_path: Path, separator: str, cell: str, value: float
+) -> None:
+    integers = f"{'m' * 1000}{separator}7\n" * (SAMPLE_BYTES // 1000 + 1)
+    (tmp_path / "a.csv").write_text("id;kwh\nm1;1,5\n")
+    (tmp_path / "b.csv").write_text(f"id{separator}kwh\n{integers}m1{separator}{cell}\n")
+    *_, last = open_readings(tmp_path, table=TableOptions(decimal=","))
+    assert last["kwh"] == value
