@@ -105,6 +105,22 @@ async def test_readings_from_a_time_without_the_keys_may_be_the_erased_devices(t
         assert await values(history) == [2]
 
 
+async def test_a_history_of_0_26_keeps_everything_and_gets_a_format_that_0_26_refuses(tmp_path):
+    write(tmp_path, readings_of("a", 1))
+    with customers_history(tmp_path, keys=None) as history:
+        before = await everything(history)
+    (path,) = (tmp_path / "history").glob("*.sqlite")
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        database.executescript("drop table owner; drop table owner_key; pragma user_version = 2")
+    expire(tmp_path / "output", 0, 4)
+    with customers_history(tmp_path) as history:
+        assert await history.track("Retiro", 60) == before[-1]  # before the migration
+        assert await everything(history) == before
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        assert database.execute("select slot, next from upto").fetchall() == [(0, 4)]
+        assert database.execute("pragma user_version").fetchone() > (2,)
+
+
 def test_another_customers_history_keeps_its_station_of_the_same_name():
     request = ErasureRequest(("acme, m7",), ("customer", "station"), 0)
     for user, station in (("acme", "m7"), ("bolt", None)):

@@ -20,8 +20,10 @@ from cluster.errors import newer_format
 from cluster.readings.reading import Reading
 
 HISTORY_FOLDER = "history"
-FORMAT: Final = 2
-"""The file format version (SQLite's user_version). Earlier formats lack the tables of `timelines`."""
+FORMAT: Final = 3
+"""The file format version (SQLite's user_version). Earlier formats have no owners and no parts (`owners.py`)."""
+TIMELINES_FORMAT: Final = 2
+"""The first format with the tables of `timelines`."""
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 SERIES_MAX = 200_000
@@ -37,6 +39,8 @@ create table if not exists hour (
     series int, time int, n int, low real, sum real, high real, primary key (series, time)) without rowid;
 create table if not exists upto (slot int primary key, next int, accepted_us int);
 create table if not exists quantity (name text primary key);
+create table if not exists owner (station text, device text, primary key (station, device)) without rowid;
+create table if not exists owner_key (name text);
 {timelines.SCHEMA}
 pragma user_version = {FORMAT};
 commit;
@@ -95,13 +99,13 @@ def hour_end(time_ms: int) -> int:
 
 
 def prepare(path: Path, quantities: Collection[str]) -> None:
-    """Create the index file if it is missing, and record which measured quantities it covers.
+    """Create or upgrade the index file, and record which measured quantities it covers.
 
-    If a quantity is new or the format is older, the read positions are reset, so that the whole log is indexed again.
+    If a quantity is new or the file had no timelines, the read positions are reset, so that the log is indexed again.
     """
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with contextlib.closing(sqlite3.connect(path)) as database, database:
-        if _check_format(database, path) < FORMAT and database.execute("pragma table_info(upto)").fetchall():
+        if _check_format(database, path) < TIMELINES_FORMAT and database.execute("pragma table_info(upto)").fetchall():
             database.execute("delete from upto")
         database.executescript(_SCHEMA)
         if set(quantities) - {name for (name,) in database.execute("select name from quantity")}:
@@ -116,7 +120,7 @@ def transaction(path: Path, *, writes: bool = False, after_ms: int | None = None
     with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", uri=True)) as database, database:
         database.execute("pragma synchronous = normal")
         database.execute("begin immediate" if writes else "begin")
-        if _check_format(database, path) < FORMAT:  # not yet upgraded by `prepare`
+        if _check_format(database, path) < TIMELINES_FORMAT:  # not yet upgraded by `prepare`
             for table in timelines.SCHEMA.split(";")[:2]:  # empty stand-ins for its two tables, without the index
                 database.execute(table.replace("create table", "create temp table"))
         if after_ms is not None:

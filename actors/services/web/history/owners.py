@@ -18,11 +18,6 @@ from actors.services.web.history.parts import part_name
 
 UNKNOWN: Final = ""
 
-_TABLES: Final = (
-    "create table if not exists owner (station text, device text, primary key (station, device)) without rowid",
-    "create table if not exists owner_key (name text)",
-)
-
 
 class Owners:
     """The owners of the stations in an index that is open for writing."""
@@ -30,8 +25,6 @@ class Owners:
     def __init__(self, index: HistoryIndex) -> None:
         self._index = index
         self._execute = index.database.execute
-        for statement in _TABLES:
-            self._execute(statement)
 
     @property
     def keys(self) -> tuple[str, ...]:
