@@ -11,6 +11,7 @@ A shared rule has a lease, which connection points renew while the rule has subs
 coordinator restart resets them.
 """
 
+from functools import partial
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -74,6 +75,8 @@ class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     retirement: int = 0
     """The id of an earlier `retire` or `erase` request whose result is polled, or 0 to start a new one."""
     erasure: ErasureRequest | None = None
+    is_last: bool = False
+    """Whether `erasure` is the last batch of the request `name`."""
 
 
 class AwaitedChange(NamedTuple):
@@ -217,7 +220,8 @@ class ConditionKeeper:
         if self._start_erasures.includes(command.name):  # to repeat it would delete the devices' later state
             return {"retirement": 0, "rules": 0 if self._start_erasures.is_done(command.name) else None}
         if not self._retirements.knows(number):
-            number = self._retirements.start_erasure(erasure, self._shared.now_ms)
+            done = partial(self._start_erasures.record_done, command.name) if command.is_last else None
+            number = self._retirements.start_erasure(erasure, self._shared.now_ms, done)
             log_change(self._shared, by, f"asked to erase {plural(len(erasure.devices), 'device')}")
             self._advance()
         return {"retirement": number, "rules": self._retirements.result(number)}

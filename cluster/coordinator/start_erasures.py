@@ -3,6 +3,9 @@
 A restored rule must not emit an erased device's values, for example for an overdue period. So `Serve` includes the
 requests, and a connection point deletes the devices from its rules before any timer fires or any client connects.
 Nothing waits for the rest, which is an ordinary erasure (`retirements.py`) that also finds the retained messages.
+
+The requests that a command delivers are recorded as done here too. The command may stop before it has removed them from
+the cluster's copy, and the next start must not delete the devices' later state.
 """
 
 from collections.abc import Mapping
@@ -15,7 +18,7 @@ from cluster.messages.erasures import ErasureRequest
 
 
 def load_erasures(stored: StoredState, requests: Mapping[str, ErasureRequest]) -> None:
-    """Record a starting cluster's requests, by name. Those that an earlier start has carried out are not repeated."""
+    """Record a starting cluster's requests, by name. Those that were carried out before are not repeated."""
     stored.erased = [name for name in stored.erased if name in requests]
     stored.erasing = {name: one for name, one in requests.items() if name not in stored.erased}
 
@@ -41,9 +44,11 @@ class StartErasures:
             self._retirements.start_erasure(request, self._shared.now_ms, partial(self._finish, name))
             self._is_busy = True
 
-    def _finish(self, name: str, _rules: int) -> None:
-        stored = self._shared.stored
-        del stored.erasing[name]
-        stored.erased.append(name)
+    def record_done(self, name: str, _rules: int) -> None:
+        self._shared.stored.erased.append(name)
         self._shared.persist()
+
+    def _finish(self, name: str, rules: int) -> None:
+        del self._shared.stored.erasing[name]
+        self.record_done(name, rules)
         self._is_busy = False

@@ -97,7 +97,7 @@ class StoredState(msgspec.Struct, array_like=True):
     erasing: dict[str, ErasureRequest] = {}
     """The requests to erase devices that the cluster found at its start, by name, until they are carried out."""
     erased: list[str] = []
-    """The names of those that have been carried out."""
+    """The names of the requests that have been carried out, until a start no longer finds them."""
 
     def note_output(self, path: str | None, now_us: int, *, is_cold: bool = False) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""

@@ -10,7 +10,7 @@ import logging
 from collections.abc import AsyncIterator
 
 from actors.broker.clients.admin_client import open_admin
-from actors.broker.storage.pending_erasures import write_pending_erasures
+from actors.broker.storage.pending_erasures import read_pending_erasures, write_pending_erasures
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.output.disk import Disk, LocalDisk
@@ -25,7 +25,7 @@ log = logging.getLogger("kittiwake")
 
 def copy_undelivered(config: Config, disk: Disk) -> None:
     """Bring the cluster's own copy of the undelivered requests up to date. Blocking. Raises as `deliver_erasures`."""
-    copied = None
+    copied = read_pending_erasures(config)
     while (requests := undelivered(disk)) != copied:  # this write may have replaced a concurrent command's newer one
         write_pending_erasures(config, requests)
         copied = requests
@@ -34,13 +34,12 @@ def copy_undelivered(config: Config, disk: Disk) -> None:
 async def deliver_erasures(config: Config) -> None:
     """Delete the retained messages and the rule state of newly erased devices. Raises KittiwakeError or OSError."""
     disk = await asyncio.to_thread(_output_of, config)
-    if not (requests := await asyncio.to_thread(undelivered, disk)):
-        return
-    admin = await asyncio.to_thread(open_admin, config)
-    for name, request in requests.items():
-        await admin._erase(name, request)
-        await asyncio.to_thread(mark_delivered, disk, name)
-    await asyncio.to_thread(copy_undelivered, config, disk)
+    if requests := await asyncio.to_thread(undelivered, disk):
+        admin = await asyncio.to_thread(open_admin, config)
+        for name, request in requests.items():
+            await admin._erase(name, request)
+            await asyncio.to_thread(mark_delivered, disk, name)
+    await asyncio.to_thread(copy_undelivered, config, disk)  # an earlier delivery may have stopped before this step
 
 
 async def resume_erasures(config: Config) -> None:

@@ -3,9 +3,10 @@
 import asyncio
 import math
 
+import pytest
 import yaml
 
-from actors.broker.clients.erasures import deliver_erasures
+from actors.broker.clients.erasures import copy_undelivered, deliver_erasures
 from actors.broker.edge.broker import single_process_broker
 from actors.broker.storage.pending_erasures import (
     import_pending_erasures,
@@ -17,7 +18,7 @@ from cluster.config import load_config
 from cluster.coordinator.retirements import Retirements
 from cluster.messages.erasures import ErasureRequest
 from cluster.output.disk import LocalDisk
-from cluster.output.erasures import undelivered
+from cluster.output.erasures import mark_delivered, store_erasure, undelivered
 from tests.support.brokers.edge import edge_config
 from tests.support.clients.cli import kittiwake
 from tests.support.conversation import conversation
@@ -85,6 +86,24 @@ async def test_neither_a_restart_nor_a_late_delivery_deletes_the_devices_later_s
         assert await broker.admin.retire({"station": "erased"}) == 1
     assert undelivered(LocalDisk(config.output_folder)) == {}
     assert (config.directory / "erasures.json").read_text() == "{}"
+
+
+@pytest.mark.parametrize("is_marked", [False, True])
+@conversation
+async def test_a_command_that_stops_after_its_delivery_costs_no_later_state(tmp_path, is_marked):
+    config = configure(tmp_path, grace_ms=60_000)
+    disk, request = LocalDisk(config.output_folder), ErasureRequest(("erased",), ("station",), 1)
+    async with single_process_broker(config) as broker, connect(broker.url) as client:
+        name = store_erasure(disk, request)
+        copy_undelivered(config, disk)
+        await broker.admin._erase(name, request)
+        if is_marked:
+            mark_delivered(disk, name)
+        await client.publish({"station": "erased", "x": 1}, ack="stored")
+    async with single_process_broker(config) as broker:
+        await deliver_erasures(config)
+        assert await broker.admin.retire({"station": "erased"}) == 1
+    assert undelivered(disk) == read_pending_erasures(config) == {}
 
 
 def test_the_requests_move_to_the_store_and_a_damaged_copy_stops_no_start(tmp_path, store_url, caplog):
