@@ -658,7 +658,7 @@ class RunningRule:
 
     def erase(self, request: ErasureRequest, now_us: int) -> list[RuleResult]:
         """Retire the devices of an erasure, which knows them only by name, and return the results."""
-        names, results = set(request.devices), list[RuleResult]()
+        names, results = request.names, list[RuleResult]()
         ranked_by = (self.parsed.distinct or self.parsed.latest) if self.parsed.top is not None else None
         for key in self._keys():
             key_parts = {} if self._per is None else self._per.named_values(key)

@@ -77,9 +77,10 @@ class Retirement:
         for keys in dict.fromkeys(one.keys for one in erasures):
             # Each pass reads all keys of a rule, so the requests share it. A rule ignores their times.
             devices = tuple(name for one in erasures if one.keys == keys for name in one.devices)
+            combined = ErasureRequest(devices, keys, until_us=0)
             for subscription in self._rule_runner.running():
                 if not is_migrating(subscription):  # a migrating rule fires no timers
-                    self._erase(subscription, ErasureRequest(devices, keys, until_us=0))
+                    self._erase(subscription, combined)
         self._rule_runner.may_have_erased_readings = False
 
     def _step_erasure(self, erasure: ErasureRequest, rules: list[RuleSubscription[Session]]) -> bool:

@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from cluster import admin
 from cluster.connection_point.retained import erasing
 from cluster.messages.erasures import ErasureRequest
 from cluster.rules.parser import parse_rule
@@ -34,9 +35,26 @@ def test_a_rule_finds_the_device_by_its_name(rule, expected):
     assert "; ".join(f"{one.what} {1 if one.values and one.values.get('k') == 1 else 2}" for one in results) == expected
 
 
+def test_many_rules_read_the_names_of_a_request_once():
+    passes = []
+
+    class Names(tuple):
+        def __iter__(self):
+            passes.append(self)
+            return super().__iter__()
+
+    request = ErasureRequest(Names("abc"), ("k",), 0)
+    for name in "abc":
+        running_rule, reading = RunningRule(parse_rule("silent 1m per k"), 0), {"k": name}
+        running_rule.take(arrival_of(0, 1, reading), reading, SECOND)
+        assert [one.what for one in running_rule.erase(request, 2 * SECOND)] == ["retired"]
+    assert len(passes) == 1
+
+
 @conversation
 async def test_only_the_earlier_retained_messages_of_the_devices_are_deleted(monkeypatch):
     monkeypatch.setattr(erasing, "STEP_MESSAGES", 4)
+    monkeypatch.setattr(admin, "ERASED_AT_ONCE", 1)
     async with (
         LocalCluster(connection_points=2) as cluster,
         cluster.connect(connection_point=0) as one,
