@@ -1,5 +1,6 @@
 """Compares each Spark job with plain Python, and streaming with batch runs. Replayed batches must be idempotent."""
 
+import os
 from collections import Counter, defaultdict
 from dataclasses import replace
 from datetime import UTC, date, datetime, timedelta
@@ -12,6 +13,7 @@ import pytest
 from pyspark.sql import SparkSession
 
 from cluster.errors import SparkError
+from cluster.output.disk import LocalDisk
 from cluster.readings.limits import Limit
 from cluster.readings.reading import ReadingColumns
 from cluster.spark.jobs import delay, exceedances, interest, running, series, tables, topk
@@ -21,6 +23,7 @@ from tests.spark import made
 from tests.spark.jobs_support import CITY, LIMITS, MADRID, OPTIONS, ROWS, plain
 from tests.spark.query import forget_last_batch
 from tests.spark.written import publish_all
+from tests.support.output.written_rows import write_rows
 
 
 @pytest.fixture(scope="module")
@@ -388,6 +391,43 @@ def test_topk_brings_back_what_a_wrong_value_had_displaced(spark: SparkSession, 
         follow(spark, "topk", running.Input(path=str(out), format=kind), folder)
     names = ("quantity", "start", "rank", "value", "station", "time")
     assert [tuple(row[name] for name in names) for row in table(folder, topk.TOP)] == top_plainly()
+
+
+def send(out: Path, slot: int, *sent: tuple[int, int, float]) -> None:
+    """Write one segment. Each reading has its place in the order of acceptance, its minute and its value."""
+    rows = [made.row(made.Reading("Retiro", "no2", value, made.BEGIN + 60 * minute), n) for n, minute, value in sent]
+    write_rows(LocalDisk(out), slot, rows)
+
+
+HOURLY_MAXIMUM = msgspec.structs.replace(OPTIONS, k=1, window_s=made.HOUR)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_accepted_earlier", [False, True])
+def test_topk_sees_a_correction_before_its_batch(
+    spark: SparkSession, tmp_path: Path, is_accepted_earlier: bool
+) -> None:
+    out, folder = tmp_path / "out", tmp_path / "top"
+    send(out, 0, (0, 20, 5), (1, 30, 90), (2, 75, 90), (3, 80, 6), (4, 105, 7))
+    send(out, 0, (6, 30, 1))
+    send(out, 1, (5 if is_accepted_earlier else 7, 75, 1))
+    for age_s, file in enumerate(sorted(out.rglob("*.parquet"), reverse=True)):  # Spark reads the oldest first
+        os.utime(file, (made.BEGIN - age_s, made.BEGIN - age_s))
+    assert follow(spark, "topk", plain(out, maxFilesPerTrigger="1"), folder, HOURLY_MAXIMUM) == 3
+    assert [row["value"] for row in table(folder, topk.TOP)] == [5, 7]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["parquet", "kittiwake"])
+def test_topk_ignores_an_older_version_that_another_slot_delivers_later(
+    spark: SparkSession, tmp_path: Path, kind: str
+) -> None:
+    out, folder = tmp_path / "out", tmp_path / "top"
+    newer, older = [(2, 20, 5), (3, 30, 1), (4, 90, 7)], [(0, 30, 90), (1, 90, 90)]  # the table has only the 5 and 7
+    for slot, sent in enumerate((newer, older)):
+        send(out, slot, *sent)
+        follow(spark, "topk", running.Input(path=str(out), format=kind), folder, HOURLY_MAXIMUM)
+    assert [row["value"] for row in table(folder, topk.TOP)] == [5, 7]
 
 
 @pytest.mark.slow

@@ -62,13 +62,21 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     """Data source options, such as `filter`."""
 
     def read(
-        self, spark: SparkSession, columns: Sequence[str] | None = None, since: datetime | None = None
+        self,
+        spark: SparkSession,
+        columns: Sequence[str] | None = None,
+        since: datetime | None = None,
+        until: datetime | None = None,
     ) -> DataFrame:
         if self.format == "kittiwake":
-            return frames.read(spark, self.path, columns=columns, since=since, more=self.options, native=True)
+            return frames.read(
+                spark, self.path, columns=columns, since=since, until=until, more=self.options, native=True
+            )
         frame = spark.read.format(self.format).options(**self.options).load(self.path)
         if since is not None:
             frame = frame.where(frame["time_accepted"] >= since)
+        if until is not None:
+            frame = frame.where(frame["time_accepted"] < until)
         return frame if columns is None else _selected(frame, columns)
 
     def replanning[Result](self, job: Callable[[], Result]) -> Result:

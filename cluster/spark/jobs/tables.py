@@ -31,8 +31,8 @@ CHECKPOINTS = "_checkpoints"
 MONTH = "month"
 PART = "part.parquet"
 
-type ReadPast = Callable[[datetime], DataFrame]
-"""Returns a batch of the input's rows that were accepted at a time or later."""
+type ReadPast = Callable[[datetime, datetime], DataFrame]
+"""Returns a batch of the input's rows that were accepted at the first time or later, and before the second."""
 Apply = Callable[[pa.Table, int, Path], None]
 
 

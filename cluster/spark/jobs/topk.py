@@ -5,13 +5,18 @@ Windows start at multiples of the slide. Ties go to the more recent reading, as 
 offset.
 
 Readings are first reduced to the top k per slide. A stream merges each micro-batch with the stored table, so it needs
-no other state and no watermark. Readings are identified by slot and offset, so replaying a batch is harmless. A
-reading that is sent again replaces the stored one. If its value is lower, another may move up that is not stored, so
-the stream reads the input of those windows again.
+no watermark. Readings are identified by slot and offset, so replaying a batch is harmless. A reading that is sent again
+replaces the stored one. The table has only the k highest, so the stream reads its input again in two cases:
+
+* A stored reading is lowered. Another may move up that is not stored, so the input of those windows is read.
+* A batch has rows that were accepted before those of an earlier batch, usually by another slot. They may have been
+  replaced already, so the rows that were accepted since then are added to the batch.
+
+Both reads end at the *horizon*, just after the latest acceptance time of all batches so far.
 """
 
 from collections.abc import Collection
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 
 import pyarrow as pa
@@ -20,14 +25,16 @@ import pyarrow.parquet as pq
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
-from cluster.helpers.files import exists
+from cluster.helpers import files
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import COLUMNS as COLUMNS
 from cluster.spark.jobs.readings import station_readings
-from cluster.spark.jobs.tables import MONTH, PART, FinishedTable, ReadPast, Stream, Table, replace_file
+from cluster.spark.jobs.tables import MONTH, PART, FinishedTable, ReadPast, Stream, Table, checkpoint, replace_file
 from cluster.spark.readings import latest
 
 TOP = Table("topk", ("quantity", "start", "rank"), month_of="start")
+HORIZON = "horizon"
+"""The file in the stream's checkpoint that has the horizon."""
 
 type _Place = tuple[int, int, str]
 """A reading's slot, offset and quantity."""
@@ -70,14 +77,48 @@ def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
 
 def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
     def apply(rows: DataFrame, read_past: ReadPast, folder: Path) -> None:
-        fresh, replaced = _changes(rows, options, folder)
-        lowered = replaced.filter(pc.field("new_value") < pc.field("value"))
-        if len(lowered):
-            both = rows.unionByName(_neighbours(lowered, read_past, options))
-            fresh, replaced = _changes(both.dropDuplicates(["slot", "offset", "quantity"]), options, folder)
-        merge(folder, fresh, options.k, {(one["slot"], one["offset"], one["quantity"]) for one in replaced.to_pylist()})
+        rows.cache()
+        try:
+            _update(rows, read_past, options, folder)
+        finally:
+            rows.unpersist()
 
     return [Stream(TOP, station_readings(log, options.columns), mode="append", with_past=apply)]
+
+
+def _update(rows: DataFrame, read_past: ReadPast, options: JobOptions, folder: Path) -> None:
+    """Merge a micro-batch of readings into the stored table."""
+    accepted = rows.agg(F.min("time_accepted").alias("first"), F.max("time_accepted").alias("last")).toArrow()
+    first, last = accepted["first"][0].as_py(), accepted["last"][0].as_py()
+    if first is None:
+        return
+    former, horizon = _advance_horizon(folder, last)
+    if former is not None and first < former:
+        rows = _union(rows, station_readings(read_past(first, horizon), options.columns))
+    fresh, replaced = _changes(rows, options, folder)
+    # The readings that are read again can include a correction from a later batch, whose windows are then needed too.
+    reread = replaced.slice(0, 0)
+    while not _places(lowered := replaced.filter(pc.field("new_value") < pc.field("value"))) <= _places(reread):
+        reread = pa.concat_tables([reread, lowered])
+        fresh, replaced = _changes(_union(rows, _neighbours(reread, read_past, horizon, options)), options, folder)
+    merge(folder, fresh, options.k, _places(replaced))
+
+
+def _advance_horizon(folder: Path, accepted: datetime) -> tuple[datetime | None, datetime]:
+    """Move the stored horizon beyond an acceptance time. Return the former horizon, if any, and the new one."""
+    file = checkpoint(folder, TOP) / HORIZON
+    former = datetime.fromisoformat(file.read_text()) if files.exists(file) else None
+    horizon = max(accepted + timedelta.resolution, former or accepted)
+    files.replace_file(file, horizon.isoformat().encode(), mode=0o666)
+    return former, horizon
+
+
+def _union(readings: DataFrame, others: DataFrame) -> DataFrame:
+    return readings.unionByName(others).dropDuplicates(["slot", "offset", "quantity"])
+
+
+def _places(readings: pa.Table) -> set[_Place]:
+    return {(one["slot"], one["offset"], one["quantity"]) for one in readings.to_pylist()}
 
 
 def _changes(rows: DataFrame, options: JobOptions, folder: Path) -> tuple[pa.Table, pa.Table]:
@@ -85,8 +126,8 @@ def _changes(rows: DataFrame, options: JobOptions, folder: Path) -> tuple[pa.Tab
     found = latest(rows, device="station").cache()
     try:
         fresh = top(found, options.k, options.window_s, options.slide_s).toArrow()
-        files = (_file(folder, month) for month in set(pc.strftime(fresh["start"], "%Y-%m").to_pylist()))
-        stored = [pq.ParquetFile(one).read(_STORED) for one in files if exists(one)]
+        months = (_file(folder, month) for month in set(pc.strftime(fresh["start"], "%Y-%m").to_pylist()))
+        stored = [pq.ParquetFile(one).read(_STORED) for one in months if files.exists(one)]
         if not stored:
             return fresh, fresh.select(_STORED).append_column("new_value", fresh["value"]).slice(0, 0)
         known = F.broadcast(found.sparkSession.createDataFrame(pa.concat_tables(stored)))
@@ -96,11 +137,11 @@ def _changes(rows: DataFrame, options: JobOptions, folder: Path) -> tuple[pa.Tab
         found.unpersist()
 
 
-def _neighbours(lowered: pa.Table, read_past: ReadPast, options: JobOptions) -> DataFrame:
+def _neighbours(lowered: pa.Table, read_past: ReadPast, horizon: datetime, options: JobOptions) -> DataFrame:
     """Read again the readings that can share a window with one of the `lowered`."""
     window = timedelta(seconds=options.window_s)
     first, last = pc.min(lowered["time"]).as_py() - window, pc.max(lowered["time"]).as_py() + window
-    found = station_readings(read_past(first - timedelta(seconds=options.columns.ahead_s)), options.columns)
+    found = station_readings(read_past(first - timedelta(seconds=options.columns.ahead_s), horizon), options.columns)
     quantities = lowered["quantity"].unique().to_pylist()
     return found.where(F.col("quantity").isin(quantities) & F.col("time").between(first, last))
 
@@ -116,7 +157,7 @@ def merge(folder: Path, rows: pa.Table, k: int, replaced: Collection[_Place] = (
         months.setdefault(f"{row['start']:%Y-%m}", []).append(row)
     for month, fresh in sorted(months.items()):
         file = _file(folder, month)
-        stored = pq.ParquetFile(file).read().to_pylist() if exists(file) else []
+        stored = pq.ParquetFile(file).read().to_pylist() if files.exists(file) else []
         before = [row for row in stored if (row["slot"], row["offset"], row["quantity"]) not in replaced]
         windows: dict[tuple[object, object], dict[tuple[object, object], dict[str, object]]] = {}
         for row in [*before, *fresh]:
