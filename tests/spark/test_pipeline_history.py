@@ -27,7 +27,7 @@ from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.status import read_status
 from tests.spark.support import Lake, aggregates, copied
 from tests.support.output.erasing import erase
-from tests.support.output.pipeline_oracle import rows_of
+from tests.support.output.pipeline_oracle import assert_equals_batch_run, rows_of
 from tests.support.output.rows import NOON_US, expire
 
 NOON_S = NOON_US // 10**6
@@ -248,7 +248,7 @@ def test_rows_expire_and_their_aggregates_stay_until_the_device_is_erased(lake):
     assert (status.rows, status.rejected, values(lake)) == (1, 0, [2])
     lake.start(air=replace(table, timezone="Asia/Kolkata"))
     lake.rebuild("air")
-    lake.publish({"station": "a", "x": 3, "time": NOON_S - 5 * 86_400})
+    lake.publish({"station": "a", "x": 3, "time": NOON_S - 5 * 86_400 + 1})
     assert (settled(lake).rows, sums(lake)) == (1, [("a", 4), ("b", 2)])
     write_deltalake(Path(lake.to, "air_15m"), pa.table({"mine": [1]}))
     erase(open_disk(lake.log), "a", until_us=NOON_US + 9)
@@ -264,6 +264,7 @@ def test_a_released_lake_survives_log_cleanup_before_and_after_the_upgrade(lake,
     for cleaned in (early, ("air", "air_rejected", "air_1h")):
         for name in cleaned:
             clean_log(lake, name)
-        lake.start(**load_config(tmp_path / "config.yaml").pipeline.tables)
+        lake.start(air=(air := load_config(tmp_path / "config.yaml").pipeline.tables["air"]))
         settled(lake)
-        lake.check()
+        # Without `stamps`, the aggregates keep the windows of that release.
+        assert_equals_batch_run(lake.log, replace(lake.settings, tables={"air": replace(air, stamps="end")}))
