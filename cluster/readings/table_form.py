@@ -12,7 +12,7 @@
 import csv
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice, pairwise, zip_longest
 from typing import Final, NamedTuple
@@ -581,7 +581,7 @@ def _decimal_mark(
     )
 
 
-def _implied_mark(doubts: list[str], has_integers: bool, file_marks: set[str], semicolons: bool) -> str | None:
+def _implied_mark(doubts: Sequence[str], has_integers: bool, file_marks: set[str], semicolons: bool) -> str | None:
     """Return the decimal mark that a file implies for a column whose own cells do not show it, or None."""
     if len(doubts) > 1 or len(file_marks) > 1:
         return None
