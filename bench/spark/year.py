@@ -62,10 +62,13 @@ def generated(rng: np.random.Generator, fleet: int, days: int, interval_s: int) 
         return np.unique(found[found < used_wh.size])
 
     shown_wh = rng.integers(10**6, 2 * 10**7, (fleet, 1)) + np.cumsum(used_wh, axis=1)
-    for meter, at in zip(*np.divmod(events(1), len(times_s)), strict=True):
-        # A restart begins at 0, and a replacement shows less than its predecessor.
-        shown_wh[meter, at:] -= int(shown_wh[meter, at] * rng.choice([1, 0.75, 0.03]))
     shown_wh[::10] %= REGISTER_WH
+    for meter, at in zip(*np.divmod(events(1), len(times_s)), strict=True):
+        # A restart begins at 0, and a replacement shows less than its predecessor's last reading.
+        begins_wh = int(shown_wh[meter, max(at - 1, 0)] * (1 - rng.choice([1, 0.75, 0.03])))
+        shown_wh[meter, at:] -= shown_wh[meter, at] - begins_wh
+        if meter % 10 == 0:
+            shown_wh[meter] %= REGISTER_WH
 
     sent_wh, sent_used_wh = shown_wh.ravel().copy(), used_wh.ravel().copy()
     strays, corrected = events(4), events(6)
