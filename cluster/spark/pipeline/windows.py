@@ -201,11 +201,26 @@ def settle(chain: Windows, ends: Integers) -> None:
     starts_series = run_starts(chain["series"])
     values, firsts = _edges(chain)
     is_outer = _is_outer(firsts, len(values))
-    steps = _steps(values, _marks(firsts[starts_series], len(values)))
+    is_first = _marks(firsts[starts_series], len(values))
+    steps = _steps(values, is_first)
     for name, counted in steps.items():
         chain[name] = chain[f"_inner_{name}"] + np.add.reduceat(np.where(is_outer, counted, 0), firsts)
     chain["strays"] += steps["strays"][firsts - 1]  # the step across the previous window's last value is this one's
+    chain["strays"] += _doubtful_borders(values, is_first, steps["strays"] > 0, firsts)
     chain["gap_s"] = _longest_gaps_s(chain, ends, starts_series)
+
+
+def _doubtful_borders(values: Values, is_first: Flags, is_skipped: Flags, firsts: Integers) -> Values:
+    """Count each window's borders with a value that is out of line, but too little to be skipped.
+
+    If a window's last value is wrong, so are the increases on both sides of the border. The counter falls on only one
+    side, which `resets` marks, so this counts the other.
+    """
+    before, after = _previous(values, is_first), _following(values, is_first)
+    is_doubtful = (before > 0) & (after >= before) & ~is_skipped
+    is_high, is_low = is_doubtful & (values > after), is_doubtful & (values < before)
+    lasts = np.roll(firsts, -1) - 1
+    return np.asarray(is_high[lasts].astype(float) + is_low[firsts - 1])
 
 
 def _longest_gaps_s(chain: Windows, ends: Integers, starts_series: Flags) -> Values:
@@ -289,11 +304,18 @@ def _covered(firsts: Integers, stops: Integers, count: int) -> Flags:
     return np.asarray(np.cumsum(depth)[:-1] > 0)
 
 
+def _previous(values: Values, is_first: Flags) -> Values:
+    return np.where(is_first, np.nan, np.roll(values, 1))
+
+
+def _following(values: Values, is_first: Flags) -> Values:
+    return np.roll(np.where(is_first, np.nan, values), -1)
+
+
 def _steps(values: Values, is_first: Flags) -> dict[str, Values]:
     """Return what each value adds to the sums COUNTED. `is_first` marks where a sequence begins."""
-    before = np.where(is_first, np.nan, np.roll(values, 1))
-    earlier = np.where(is_first, np.nan, np.roll(before, 1))
-    after = np.roll(np.where(is_first, np.nan, values), -1)
+    before, after = _previous(values, is_first), _following(values, is_first)
+    earlier = _previous(before, is_first)
     is_skipped = is_stray(np.where(np.isnan(earlier), before, earlier), before, values, after)
     # A skipped value is replaced by the one before it, so its own step is 0.
     values, before = np.where(is_skipped, before, values), np.where(np.roll(is_skipped, 1), earlier, before)

@@ -26,6 +26,7 @@ def modelled_windows(readings, window_of):
 def _windows(times, values, window_of):
     strays = {at for at in range(1, len(values) - 1) if is_stray(values[max(at - 2, 0)], *values[at - 1 : at + 2])}
     before = {later: values[earlier] for earlier, later in pairwise(sorted(set(range(len(values))) - strays))}
+    doubtful = {at for at in range(1, len(values) - 1) if 0 < values[at - 1] <= values[at + 1]} - strays
     members = defaultdict(list)
     for at, time in enumerate(times):
         members[window_of(time)].append(at)
@@ -37,6 +38,8 @@ def _windows(times, values, window_of):
         columns |= {"first": counted[0], "last": counted[-1], "increase": sum(counter_step(*one) for one in steps)}
         columns["resets"] = sum(after < earlier for earlier, after in steps)
         columns["strays"] = len(strays & {own[0] - 1, *own})
+        columns["strays"] += own[-1] in doubtful and values[own[-1]] > values[own[-1] + 1]
+        columns["strays"] += own[0] - 1 in doubtful and values[own[0] - 1] < values[own[0] - 2]
         gap_s = max(later - earlier for earlier, later in pairwise(borders))
         if end - borders[-1] >= gap_s:
             gap_s = (*times, end)[own[-1] + 1] - borders[-1]

@@ -58,6 +58,15 @@ def test_a_stray_is_skipped_and_a_reset_is_counted(values, increase, resets, per
     assert (windows["increase"].sum(), windows["resets"].sum()) == (increase, resets)
 
 
+@pytest.mark.parametrize(
+    ("values", "resets", "strays"),
+    [((19.0, 20.4, 22.0, 21.0, 21.5, 22.0), [0, 1], [1, 0]), ((1.0, 2.0, 0, 2.9, 3.5, 4.0), [1, 0], [0, 1])],
+)
+def test_a_last_value_that_is_out_of_line_but_not_skipped_marks_both_windows(values, resets, strays):
+    windows = counter(*values, per_window=3)
+    assert (list(windows["resets"]), list(windows["strays"])) == (resets, strays)
+
+
 @pytest.mark.parametrize("seed", range(60))
 def test_windows_that_are_joined_from_any_parts_equal_the_model(seed):
     rng = random.Random(seed)
