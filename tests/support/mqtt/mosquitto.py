@@ -1,13 +1,14 @@
 """Starts Mosquitto on a free loopback port."""
 
 import shutil
-import socket
 import subprocess
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+
+from bench.common.servers import unused_port
 
 PROGRAM = shutil.which("mosquitto") or shutil.which("/usr/sbin/mosquitto")
 NEEDED = pytest.mark.skipif(PROGRAM is None, reason="mosquitto (Debian) is not installed")
@@ -16,8 +17,7 @@ NEEDED = pytest.mark.skipif(PROGRAM is None, reason="mosquitto (Debian) is not i
 @contextmanager
 def mosquitto(*settings):
     """Run Mosquitto with these additional lines of configuration, and yield its port."""
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    port = unused_port()
     lines = [f"listener {port} 127.0.0.1", "allow_anonymous true", "connection_messages false", *settings, ""]
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "mosquitto.conf")

@@ -1,7 +1,6 @@
 """The status names the files that a replacement could not use, and a replacement serves what it can."""
 
 import asyncio
-import socket
 import ssl
 import threading
 from pathlib import Path
@@ -13,6 +12,7 @@ from actors.broker.edge.broker import single_process_broker
 from actors.broker.runtime import file_watch
 from actors.tools.lifecycle.service_files import ServiceFiles
 from bench.common.certificates import certificates
+from bench.common.servers import unused_port
 from cluster.client import connect
 from cluster.config import Config, config_from
 from cluster.config.paths import file_keys
@@ -35,8 +35,7 @@ async def test_a_half_renewed_certificate_and_a_lost_token(tmp_path, monkeypatch
     (old, _), (new, authority) = certificates(str(tmp_path)), certificates(str(tmp_path / "new"))
     (token := tmp_path / "token").touch(0o600)
     token.write_text("t" * 16)
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    port = unused_port()
     settings = {
         "data_directory": str(tmp_path / "data"),
         "client_port": {"port": 0},

@@ -5,7 +5,6 @@ import contextlib
 import json
 import os
 import signal
-import socket
 import time
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -17,6 +16,7 @@ from actors.services.sinks import consumer, muting
 from actors.services.sinks.example import send_example
 from actors.services.sinks.sink import open_destination
 from actors.services.sinks.supervisor import running_sinks
+from bench.common.servers import unused_port
 from cluster.client.core.attributes import AttributePacker
 from cluster.config.sinks import Sink, WebhookSink
 from cluster.coordinator import mutes
@@ -314,8 +314,7 @@ def test_an_alarm_that_is_not_retained_keeps_firing(tmp_path):
 
 @pytest.mark.full
 def test_alertmanager_resolves_an_alarm_that_was_muted_while_the_sink_was_stopped(tmp_path):
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = unused_port()
     own = {"url": f"http://127.0.0.1:{port}", "resend_s": 0.2, "labels": {"site": "x"}}
     sinks = {"a": {"filter": "exists condition", "alertmanager": own}}
 
@@ -336,8 +335,7 @@ def test_alertmanager_resolves_an_alarm_that_was_muted_while_the_sink_was_stoppe
 def test_alertmanager_has_the_active_alarms_across_restarts_of_both_sides(tmp_path, monkeypatch):
     fast_clock = SimpleNamespace(time=lambda: time.time() + 5, monotonic=time.monotonic)
     monkeypatch.setattr("actors.services.sinks.alertmanager.time", fast_clock)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = unused_port()
     own = {"url": f"http://127.0.0.1:{port}", "resend_s": 0.2, "labels": {"site": "x"}}
     sinks = {"a": {"filter": "exists condition", "alertmanager": own}}
 

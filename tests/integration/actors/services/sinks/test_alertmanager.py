@@ -3,11 +3,11 @@
 import asyncio
 import contextlib
 import json
-import socket
 import time
 
 import pytest
 
+from bench.common.servers import unused_port
 from tests.integration.actors.services.sinks.alarms_support import RULE, report
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation
@@ -19,8 +19,7 @@ pytestmark = pytest.mark.slow
 
 @contextlib.asynccontextmanager
 async def paged(directory, rule=RULE, resend_s=0.1):
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = unused_port()
     own = {"url": f"http://127.0.0.1:{port}", "resend_s": resend_s}
     sinks = {"a": {"filter": "exists condition", "alertmanager": own}}
     async with Receiver() as pager, edge_broker(directory, sinks=sinks) as broker:

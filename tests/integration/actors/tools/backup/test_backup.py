@@ -6,7 +6,6 @@ import itertools
 import json
 import os
 import shutil
-import socket
 import stat
 import time
 import zipfile
@@ -25,6 +24,7 @@ from actors.tools.backup.making import make_backup
 from actors.tools.backup.references import ReferencedFiles, with_data_directory
 from actors.tools.backup.restoring import restore_backup
 from autoscaler.policy_file import load_policy
+from bench.common.servers import unused_port
 from cluster.client import connect
 from cluster.config import load_config
 from cluster.errors import ConnectionLostError, RefusedError
@@ -343,10 +343,7 @@ def test_an_edited_backup_cannot_name_another_output(tmp_path):
 @conversation
 async def test_a_subscriber_that_outlives_the_original_misses_nothing_from_the_restored_cluster(tmp_path, caplog):
     file = tmp_path / "a.yaml"
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        file.write_text(
-            f"data_directory: a\nclient_port: {{port: {free.getsockname()[1]}}}\nmetrics: {{enabled: false}}"
-        )
+    file.write_text(f"data_directory: a\nclient_port: {{port: {unused_port()}}}\nmetrics: {{enabled: false}}")
 
     async def publish(url, *numbers):
         async with connect(url) as truck:
@@ -373,11 +370,10 @@ async def test_a_subscriber_that_outlives_the_original_misses_nothing_from_the_r
 @conversation
 async def test_a_restored_condition_reuses_no_number_of_the_original(tmp_path, monkeypatch):
     file = tmp_path / "a.yaml"
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        file.write_text(
-            f"data_directory: a\nclient_port: {{port: {free.getsockname()[1]}}}\nmetrics: {{enabled: false}}\n"
-            "output: {path: out, all: true}\nconditions: {warm: exists n then when n != 0 per n}"
-        )
+    file.write_text(
+        f"data_directory: a\nclient_port: {{port: {unused_port()}}}\nmetrics: {{enabled: false}}\n"
+        "output: {path: out, all: true}\nconditions: {warm: exists n then when n != 0 per n}"
+    )
 
     async def alarms(url, *numbers):
         async with connect(url) as truck:
@@ -437,11 +433,10 @@ async def test_an_mqtt_client_learns_how_to_read_the_past_after_a_restore(tmp_pa
 @conversation
 async def test_the_time_between_a_backup_and_the_restart_is_a_gap(tmp_path):
     file = tmp_path / "a.yaml"
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        file.write_text(
-            f"data_directory: a\nclient_port: {{port: {free.getsockname()[1]}}}\nmetrics: {{enabled: false}}\n"
-            "output: {path: out, all: true}"
-        )
+    file.write_text(
+        f"data_directory: a\nclient_port: {{port: {unused_port()}}}\nmetrics: {{enabled: false}}\n"
+        "output: {path: out, all: true}"
+    )
     async with deadline(), contextlib.AsyncExitStack() as stack:
         async with single_process_broker(load_config(file)) as broker:
             client = await stack.enter_async_context(connect(broker.url, backoff_s=(0.01, 0.01)))
