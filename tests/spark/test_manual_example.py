@@ -117,7 +117,7 @@ def test_the_billing_examples(spark: SparkSession, tmp_path: Path) -> None:
         "offline": [11 + 49 * 12 / 37, 49 * 25 / 37, 19 * 24 / 31, 19 * 7 / 31 + 17],
     }
     for meter, days in expected.items():
-        assert [spread[meter, day] for day in range(25, 29)] == pytest.approx(days)
+        assert [spread[meter, day] for day in range(25, 29)] == pytest.approx(days, abs=1e-9, rel=0)
 
 
 @pytest.mark.slow
