@@ -74,6 +74,9 @@ def generated(rng: np.random.Generator, fleet: int, days: int, interval_s: int) 
     strays, corrected = events(4), events(6)
     for wrong in (strays, corrected):
         sent_wh[wrong] = sent_wh[wrong] * rng.choice([0, 10, 1.05], len(wrong))
+    # A value between its neighbours could be the true one, so it is no stray. Such a meter sends 0 instead.
+    before_wh, after_wh = (shown_wh.take(strays + offset, mode="clip") for offset in (-1, 1))
+    sent_wh[strays[(before_wh <= sent_wh[strays]) & (sent_wh[strays] <= after_wh)]] = 0
     sent_used_wh[corrected] += 5000
     first = np.setdiff1d(np.arange(used_wh.size), spans(2, 3))
     again = np.intersect1d(np.union1d(corrected, spans(4, 7)), first)
