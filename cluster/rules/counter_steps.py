@@ -7,6 +7,7 @@ stray and the step is odd. Any other step counts at once, and the next step take
     200.0, 200.4, 0, 200.9     0, 0.4, 0, 0.5        the 0 is held, and is a stray
     200.0, 200.4, 5, 6         0, 0.4, 0, 6          the 5 is held, and is a reset
     200.0, 200.4, 210, 200.9   0, 0.4, 9.6, -9.1     the 210 counts at once, and is a stray
+    0, 9000.0, 9000.4          0, 0, 0.4             the 9000.0 is held, and the 0 is a stray
 
 The steps so far, with a held one, always add up to the increase by the definition. A step depends only on its value and
 on the four values before, its *context*. A context has no more than two equal values in a row, so that it keeps the
@@ -18,12 +19,10 @@ from typing import Annotated, Final
 
 import msgspec
 
-from cluster.rules.counters import counter_step, is_stray, storable
+from cluster.rules.counters import LARGE_RISE, counter_step, is_first_stray, is_stray, storable
 
-LARGE_RISE: Final = 1.1
-"""A step is odd if the counter falls, or rises beyond this multiple of its value."""
 SUDDEN_RISE: Final = 100
-"""So is a rise of more than this many times the counter's usual step."""
+"""A rise of more than this many times the counter's usual step is held like an odd step."""
 CONTEXT: Final = 4
 ROUNDING: Final = 1e-9
 """A bound for the rounding error in a sum of steps, as a fraction of the counter's value."""
@@ -36,13 +35,16 @@ Values = Annotated[tuple[Number, ...], msgspec.Meta(max_length=CONTEXT)]
 def next_step(context: Values, value: Number) -> Number:
     """Return what a value adds to the increase. The context is shorter only at the start of the counter's values."""
     if len(context) > 1:
-        earlier, before, newest = context[-3:] if len(context) > 2 else (context[0], *context)
+        earlier, before, newest = _last_three(context)
         if before <= newest <= value <= LARGE_RISE * before:
             earlier_step, last_step, rise = before - earlier, newest - before, value - newest
             if rise <= SUDDEN_RISE * last_step and last_step <= SUDDEN_RISE * earlier_step:
                 return rise  # the usual case: neither value is held, and `newest` is no stray
         if is_stray(earlier, before, newest, value):
             return storable(value - (before if _is_held(context) else newest))
+        if len(context) == 2 and is_first_stray(before, newest, value):
+            counted = 0 if _is_held(context) else counter_step(before, newest)
+            return storable(value - newest - counted)
     if not context:
         return 0
     step = 0 if _is_held(advanced(context, value)) else counter_step(context[-1], value)
@@ -62,8 +64,15 @@ def advanced(context: Values, value: Number) -> Values:
     return (context[1], context[2], context[3], value) if len(context) == CONTEXT else (*context, value)
 
 
+def _last_three(context: Values) -> Values:
+    """Return the newest value and the two before it. Of only two values, the first is repeated."""
+    return context[-3:] if len(context) > 2 else (context[0], *context)
+
+
 def _is_held(context: Values) -> bool:
-    earlier, before, newest = context[-3:] if len(context) > 2 else (context[0], *context)
+    earlier, before, newest = _last_three(context)
+    if len(context) == 2 and before <= 0:
+        return newest > SUDDEN_RISE  # most counters that start at 0 do so in earnest, with steps of about 1
     if not is_stray(earlier, before, newest, before):  # not even if the counter returns to `before`
         return False
     is_sudden = len(context) > 2 and newest - before > SUDDEN_RISE * _usual_step(context[:-1])
@@ -125,7 +134,9 @@ class CounterPart(msgspec.Struct, array_like=True, gc=False):
 
     def whole_increase(self) -> Number:
         """Return the increase from the first value to the last, taking neither for a stray."""
-        return storable(self.increase() + held_step(self.context))
+        begins_with_stray = len(self.head) > 2 and is_first_stray(*self.head[:3])
+        skipped = counter_step(*self.head[:2]) if begins_with_stray else 0
+        return storable(skipped + self.increase() + held_step(self.context))
 
     def has_reset(self) -> bool:
         """Return whether the counter was reset. A stray at either end can look like that too."""

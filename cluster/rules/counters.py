@@ -5,7 +5,7 @@ or low, after which the counter continues where it was. Of 200.0, 200.4, 0 and 2
 are 0.4 and 0.5.
 
 Whether a value is a stray depends only on the two values before it and the one after it, strays included. So any part
-of a series can be evaluated without the rest.
+of a series can be evaluated without the rest. A counter's first value is judged by the two that follow it.
 """
 
 from typing import Any
@@ -16,6 +16,10 @@ RESET_BELOW = 0.9
 """A counter has been reset if it falls below this fraction of its value, as in Home Assistant's `total_increasing`."""
 STRAY_FACTOR = 10
 """A jump to a stray is more than this many times the step before it, and the step across it."""
+FIRST_STRAY_FACTOR = 1000
+"""The same for a counter's first value. It has neighbours on one side only, so the evidence must be stronger."""
+LARGE_RISE = 1.1
+"""A step is *odd* if the counter falls, or rises beyond this multiple of its value."""
 
 
 def counter_step(before: Any, after: Any) -> Any:
@@ -47,3 +51,18 @@ def is_stray(earlier: Any, before: Any, value: Any, after: Any) -> Any:
     jump = abs(value - before)
     has_continued = (before > 0) & (after >= before)
     return has_continued & (jump > STRAY_FACTOR * (after - before)) & (jump > STRAY_FACTOR * abs(before - earlier))
+
+
+def is_odd_start(first: Any, second: Any, third: Any, factor: int) -> Any:
+    """Return whether a counter's first step is odd, and would count more than `factor` times its second step."""
+    least = factor * abs(third - second)
+    is_odd = (second < first) | (second > LARGE_RISE * first)
+    return is_odd & (abs(second - first) > least) & (second > least)
+
+
+def is_first_stray(first: Any, second: Any, third: Any) -> Any:
+    """Return whether a counter's first value is a stray, such as the 0 of a meter that is still starting.
+
+    The counter must go on to rise. Otherwise its values, such as 0, 5 and 5, may be those of a new and idle meter.
+    """
+    return (third > second) & is_odd_start(first, second, third, FIRST_STRAY_FACTOR)

@@ -32,13 +32,20 @@ def increase(values):
         z, a, b, c = values[max(at - 2, 0)], *values[at - 1 : at + 2]
         return 0 < a <= c and abs(b - a) > 10 * (c - a) and abs(b - a) > 10 * abs(a - z)
 
+    def first_stray(a, b, c):
+        return not a <= b <= 1.1 * a and 0 < 1000 * (c - b) < min(abs(b - a), b)
+
     kept = [value for at, value in enumerate(values) if not (0 < at < len(values) - 1 and stray(at))]
+    if len(values) > 2 and first_stray(*values[:3]):
+        del kept[0]
     return sum(b - a if b >= min(a, 0.9 * a) else max(b, 0) for a, b in pairwise(kept))
 
 
 def is_held(values):
     """Return whether the step to the last value waits for the next one, as the manual states it."""
     z, a, b = values[max(len(values) - 3, 0)], *values[-2:]
+    if len(values) == 2 and a <= 0:
+        return b > 100
     could_be_stray = a > 0 and abs(b - a) > 10 * abs(a - z)
     usual_step = abs(a - z)
     if a == z:  # the meter is idle, so its last change counts, if that was an ordinary rise
@@ -70,6 +77,12 @@ def shown(rule, values, rng, moments=None):
         ([200, 201, 3500, 3501], [0, 1, 1, 3301]),
         ([1, 2, 3, 1, 2, 3], [0, 0, 2, 3, 4, 5]),
         ([10, 5, 10, 5, 10, 5], [0, 0, 0, 5, 10, 15]),  # the first 5 has no step before it to compare with
+        ([0, 9000.0, 9000.4, 9000.9], [0, 0, 0.4, 0.9]),  # the first value is a stray
+        ([90_000, 9000.0, 9000.4], [0, 0, 0.4]),
+        ([0, 90.0, 90.01], [0, 90, 0.01]),  # a small rise from 0 counts at once
+        ([0, 500, 900], [0, 0, 900]),  # a new meter
+        ([0, 5, 5], [0, 5, 5]),
+        ([9000, 5, 6], [0, 0, 6]),  # a reset
         ([0.25, 0.5, 1e30, 0.75], [0, 0, 0.25, 0.5]),  # a stray costs no precision
     ],
 )
@@ -228,10 +241,10 @@ def test_the_form_of_0_26_loses_no_step(seed):
     assert whole.counter_part().whole_increase() == values[-1] - values[0]
 
 
-@pytest.mark.parametrize(("newest", "steps"), [(200, [0, 1]), (None, [0, 201])])
+@pytest.mark.parametrize(("newest", "steps"), [(200, [0, 1, 1]), (None, [0, 0, 202])])
 def test_a_counter_of_format_6_continues(newest, steps):
     counter = msgspec.msgpack.decode(msgspec.msgpack.encode([6, Tally(), newest]), type=Increase)
-    assert [counter.step_to(value) for value in (0, 201)] == steps
+    assert [counter.step_to(value) for value in (0, 201, 202)] == steps
 
 
 def test_arrays_have_the_same_strays_as_numbers():

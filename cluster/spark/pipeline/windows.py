@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from cluster.rules.counters import RESET_BELOW, is_stray
+from cluster.rules.counters import RESET_BELOW, STRAY_FACTOR, is_first_stray, is_odd_start, is_stray
 from cluster.spark.pipeline.arrays import Flags, Integers, Values, is_in, run_lengths, run_starts
 from cluster.spark.pipeline.columns import AGGREGATE, EDGES, START, VERSION
 from cluster.spark.pipeline.periods import BEGIN_US, MINUTE_US, SECOND_US
@@ -203,11 +203,21 @@ def settle(chain: Windows, ends: Integers) -> None:
     is_outer = _is_outer(firsts, len(values))
     is_first = _marks(firsts[starts_series], len(values))
     steps = _steps(values, is_first)
+    follows_stray, follows_doubtful = _after_odd_starts(values, is_first)
+    steps["increase"][follows_stray] = 0
     for name, counted in steps.items():
         chain[name] = chain[f"_inner_{name}"] + np.add.reduceat(np.where(is_outer, counted, 0), firsts)
     chain["strays"] += steps["strays"][firsts - 1]  # the step across the previous window's last value is this one's
     chain["strays"] += _doubtful_borders(values, is_first, steps["strays"] > 0, firsts)
+    chain["strays"] += np.add.reduceat(follows_doubtful.astype(float), firsts)
     chain["gap_s"] = _longest_gaps_s(chain, ends, starts_series)
+
+
+def _after_odd_starts(values: Values, is_first: Flags) -> tuple[Flags, Flags]:
+    """Mark the second value of each series whose first value is a stray, and of each whose first value may be one."""
+    first = np.where(np.roll(is_first, 1), _previous(values, is_first), np.nan)
+    third = _following(values, is_first)
+    return is_first_stray(first, values, third), is_odd_start(first, values, third, STRAY_FACTOR)
 
 
 def _doubtful_borders(values: Values, is_first: Flags, is_skipped: Flags, firsts: Integers) -> Values:

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from itertools import pairwise
 
-from cluster.rules.counters import counter_step, is_stray
+from cluster.rules.counters import counter_step, is_first_stray, is_odd_start, is_stray
 
 
 def modelled_windows(readings, window_of):
@@ -40,6 +40,10 @@ def _windows(times, values, window_of):
         columns["strays"] = len(strays & {own[0] - 1, *own})
         columns["strays"] += own[-1] in doubtful and values[own[-1]] > values[own[-1] + 1]
         columns["strays"] += own[0] - 1 in doubtful and values[own[0] - 1] < values[own[0] - 2]
+        if 1 in own and len(values) > 2:
+            columns["strays"] += is_odd_start(*values[:3], 10)
+            if is_first_stray(*values[:3]):
+                columns["increase"] = sum(counter_step(*one) for one in steps[1:])
         gap_s = max(later - earlier for earlier, later in pairwise(borders))
         if end - borders[-1] >= gap_s:
             gap_s = (*times, end)[own[-1] + 1] - borders[-1]

@@ -31,7 +31,7 @@ def drawn(rng):
     """Return the readings of two counters that stall, stray, restart and step back."""
     readings = []
     for series in range(2):
-        total, at = 1000, 0
+        total, at = rng.choice([1000, 14_000]), 0
         for _ in range(rng.randrange(1, 60)):
             total = rng.choices([total + rng.randrange(4), total - 1, 2, 900], [30, 1, 1, 1])[0]
             at += rng.choice([1, 1, 1, 2, 15]) * MINUTE
@@ -65,6 +65,16 @@ def test_a_stray_is_skipped_and_a_reset_is_counted(values, increase, resets, per
 def test_a_last_value_that_is_out_of_line_but_not_skipped_marks_both_windows(values, resets, strays):
     windows = counter(*values, per_window=3)
     assert (list(windows["resets"]), list(windows["strays"])) == (resets, strays)
+
+
+@pytest.mark.parametrize("per_window", [1, 2, 100])
+@pytest.mark.parametrize(
+    ("values", "increase", "strays"),
+    [((0, 9000.0, 9000.5, 9001.0), 1, 1), ((90_000, 9000.0, 9000.5), 0.5, 1), ((0, 5, 5), 5, 1), ((0, 5, 9), 9, 0)],
+)
+def test_a_first_value_is_skipped_or_marked_if_it_is_far_from_the_next_two(values, increase, strays, per_window):
+    windows = counter(*values, per_window=per_window)
+    assert (windows["increase"].sum(), windows["strays"].sum()) == (increase, strays)
 
 
 @pytest.mark.parametrize("seed", range(60))
