@@ -26,7 +26,7 @@ from bench.common.brokers import THIS_CHECKOUT, is_checkout
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.spark import meters
-from bench.spark.lakes import TABLE, Lake
+from bench.spark.lakes import Lake
 
 PARTS = ("load", "erase", "import")
 SMALL_ROWS = 110
@@ -62,14 +62,18 @@ def erasing(lake: Lake, fleet: int, devices: int) -> dict[str, float]:
 
 
 def importing(folder: Path, rows: int, fleet: int) -> dict[str, float]:
-    steps, numbers = np.divmod(np.arange(rows), fleet)
+    """Measure the reading and the loading of a file under the conditions of `loading`."""
+    steps, numbers = np.divmod(np.arange(SMALL_ROWS, rows), fleet)
     readings = meters.readings(numbers, steps)
     times = readings["time"].cast(pa.timestamp("s", "UTC"))
     readings, found = readings.drop_columns("time").append_column("time", times), {}
     for kind, write in (("parquet", pq.write_table), ("csv", pyarrow.csv.write_csv)):
         lake = Lake(folder / kind)
         write(readings, path := folder / f"readings.{kind}")
-        found[f"import_{kind}_cpu_s"] = lake.command("import", path, "--table", TABLE)
+        with lake.running():
+            meters.append_in_order(lake.log, SMALL_ROWS, meters=fleet)
+            lake.catch_up()
+            found[f"import_{kind}_cpu_s"] = lake.catch_up(f"import {path}").cpu_s
         assert lake.query("_1d", "SELECT sum(readings) FROM t") == [(rows * len(meters.QUANTITIES),)]
     return found
 

@@ -68,7 +68,7 @@ class Lake:
                     os.killpg(self.pid, signal.SIGKILL)
 
     def begin(self, request: str = "") -> None:
-        """Let the pipeline catch up, after a `rebuild` if that is the request."""
+        """Let the pipeline catch up, after a request such as `rebuild` (see `rounds.py`)."""
         assert self._process is not None
         print(request, file=self._process.stdin, flush=True)
 

@@ -1,7 +1,7 @@
 """Runs a pipeline's rounds for `lakes.py`, whenever a line arrives: python -P bench/spark/rounds.py CONFIG
 
-It prints a line once Spark has started, and each time that the table has caught up. The line `rebuild` requests a
-rebuild first. This file also runs with the packages and the Python of the released baseline.
+It prints a line once Spark has started, and each time that the table has caught up. The lines `rebuild` and
+`import PATH` request that first. This file also runs with the packages and the Python of the released baseline.
 """
 
 import sys
@@ -9,12 +9,23 @@ from importlib import import_module
 from importlib.util import find_spec
 
 from cluster.config import load_config
+from cluster.config.pipeline import PipelineSettings
+from cluster.output.reader import Log
 from cluster.spark.pipeline.rebuilding import request_rebuild
 from cluster.spark.pipeline.rounds import Pipeline
 
 FAILURES_MAX = 3
 """A round may fail when a Spark worker is killed, and the next one repeats its work."""
 SHELL = "actors.services.pipeline" if find_spec("actors.services") else "actors.pipeline"  # the baseline has the second
+
+
+def stage(log: Log, settings: PipelineSettings, path: str) -> None:
+    # The baseline lacks these modules.
+    from actors.tools.commands.input_files import listed
+    from cluster.spark.pipeline.staging import ImportOptions, request_import
+
+    (name,) = settings.tables
+    request_import(log, settings, name, listed((path,), None), ImportOptions(), lambda _: None)
 
 
 def main(path: str) -> None:
@@ -26,6 +37,8 @@ def main(path: str) -> None:
     for line in sys.stdin:
         if line.strip() == "rebuild":
             request_rebuild(places.log_of(config), settings, *settings.tables)
+        elif line.startswith("import "):
+            stage(places.log_of(config), settings, line.removeprefix("import ").strip())
         errors = []
         while (status := pipeline.run_round()[0]).error or status.lag_rows or status.aggregates_lag_s or status.task:
             errors += [status.error] if status.error else []
