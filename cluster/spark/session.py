@@ -75,6 +75,11 @@ def session(app: str, *, master: str | None = None, java: str | None = None, **c
     Raises:
         SparkError: Spark is too old, no usable Java runtime was found, or Spark Connect's client is not installed.
     """
+    return register(plain_session(app, master=master, java=java, **conf))
+
+
+def plain_session(app: str, *, master: str | None = None, java: str | None = None, **conf: object) -> SparkSession:
+    """Like `session`, but without the data source, whose registration starts a Python worker."""
     check_pyspark()
     settings = {name: _text(value) for name, value in conf.items()}
     spark = SparkSession.getActiveSession()
@@ -88,7 +93,7 @@ def session(app: str, *, master: str | None = None, java: str | None = None, **c
     for name, value in settings.items():
         if spark.conf.isModifiable(name):
             spark.conf.set(name, value)
-    return register(spark)
+    return spark
 
 
 def register(spark: SparkSession) -> SparkSession:

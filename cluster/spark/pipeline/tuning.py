@@ -4,7 +4,8 @@ from typing import Any
 
 from pyspark.sql import SparkSession
 
-from cluster.spark.session import JAVA_OPTIONS, QUERY_SETTINGS, configured, session
+from cluster.spark.session import JAVA_OPTIONS, QUERY_SETTINGS, configured, plain_session
+from cluster.spark.versions import check_versions
 
 INTERPRETED_ROWS = 5000
 """For up to this many rows, generating and compiling code takes longer than it saves."""
@@ -43,7 +44,8 @@ def pipeline_session(cluster_name: str, master: str | None) -> SparkSession:
     settings: dict[str, Any] = dict(SESSION)
     if (master or "").startswith("spark://"):
         settings |= {name: value for name, value in ON_DEMAND.items() if configured(name) is None}
-    return session(f"kittiwake-{cluster_name}", master=master, **settings)
+    check_versions(spark := plain_session(f"kittiwake-{cluster_name}", master=master, **settings))
+    return spark
 
 
 def tune(spark: SparkSession, rows: int) -> None:
