@@ -5,7 +5,7 @@ or low, after which the counter continues where it was. Of 200.0, 200.4, 0 and 2
 are 0.4 and 0.5.
 
 Whether a value is a stray depends only on the two values before it and the one after it, strays included. So any part
-of a series can be evaluated without the rest. A counter's first value is judged by the two that follow it.
+of a series can be evaluated without the rest. For a counter's first value, it depends on the next two.
 """
 
 from typing import Any

@@ -15,11 +15,6 @@ def listed_name(keys: Sequence[str]) -> Column:
     return F.coalesce(device_name(keys), F.nullif(name_part(FORWARDED_PUBLISHER), F.lit("")), F.col("publisher"))
 
 
-def is_named(erased: ErasedDevices) -> Column:
-    """Return whether a row belongs to an erased device, however late it was accepted."""
-    return any_of([listed_name(keys).isin(list(untils_us)) for keys, untils_us in erased.untils_us.items()])
-
-
 def is_erased(erased: ErasedDevices) -> Column:
     """Return whether a row was accepted no later than the latest erasure of its device. It is never null."""
     accepted_us = F.coalesce(F.unix_micros("time_accepted"), F.lit(0))

@@ -22,7 +22,7 @@ from cluster.config.pipeline import TableSettings
 from cluster.health.pipeline_status import PipelineReport, TableStatus
 from cluster.output.disk import open_disk
 from cluster.output.reader import open_log
-from cluster.spark.pipeline import files
+from cluster.spark.pipeline import distributing, erasing, files
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.status import read_status
 from tests.spark.support import Lake, aggregates, copied
@@ -135,6 +135,21 @@ def test_settings_apply_from_now_on_and_a_rebuild_keeps_the_history(lake):
     assert (settled(lake).rejected, values(lake), sums(lake)) == (1, [-3, -2, 7, 8], [("", 10)])
 
 
+@pytest.mark.slow
+def test_the_executors_erase_in_a_large_table(lake, monkeypatch):
+    for stations in (["anna", "bo"], ["anna"], ["bo", "cy"]):
+        lake.publish(*({"station": name, "x": 1} for name in stations))
+        lake.start(air=AIR)
+        lake.run()
+    monkeypatch.setattr(erasing, "TASK_ROWS", 1)
+    monkeypatch.setattr(distributing, "whole_cores", lambda: 2)
+    in_driver, plain = [], erasing.Redactor.redact
+    monkeypatch.setattr(erasing.Redactor, "redact", lambda self, file: in_driver.append(file) or plain(self, file))
+    erase(open_disk(lake.log), "anna", until_us=NOON_US + 100)
+    assert (lake.run().rows, sums(lake), in_driver) == (3, [("bo", 2), ("cy", 1)], [])
+    assert sorted(row["station"] for row in lake.rows("air")) == ["bo", "bo", "cy"]
+
+
 class Killed(BaseException):
     pass
 
@@ -229,11 +244,11 @@ def test_all_requests_take_one_pass_which_finds_every_form_of_a_name(lake, monke
         lake.run()
         lake.publish(*(one | {"x": 1} for one in publications))
     lake.run()
-    before, write, writes = set(other(lake).file_uris()), Table.write, []
-    monkeypatch.setattr(Table, "write", lambda table, *given: writes.append(table.name) or write(table, *given))
+    before, redact, searched = set(other(lake).file_uris()), erasing.Redactor.redact, []
+    monkeypatch.setattr(erasing.Redactor, "redact", lambda self, file: searched.append(file) or redact(self, file))
     for names in (["it's ${a}", "7"], ["8", "a/b"], ["station-5"]):  # the last is the publisher of both `{}`
         erase(open_disk(lake.log), *names, until_us=NOON_US + 13)
-    assert (settled(lake).rows, writes.count("air")) == (5, 1)
+    assert (settled(lake).rows, len(searched)) == (5, len(before))
     assert (len(after := set(other(lake).file_uris())), len(before & after)) == (4, 2)
     assert sums(lake) == sorted([("7", 1), ("bo", 3), ("c" if fallback else "", 1)])
     lake.check()

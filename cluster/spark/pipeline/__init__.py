@@ -4,6 +4,8 @@
     upkeep      follows the changes of other programs, merges files, and deletes expired rows
     rebuilding  builds a table again from its own rows
     erasing     erases devices
+    redacting   rewrites a file without their rows
+    naming      reads the attributes that name a device from a table's rows
     status      reads the status of the tables, without a Spark session
     changes     reads the aggregates that have changed, without a Spark session
     state       what each commit records, and which offsets the next batch reads

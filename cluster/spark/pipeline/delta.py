@@ -34,7 +34,7 @@ from cluster.payloads.reading_time import YEAR_1_S
 from cluster.spark.pipeline.columns import BATCH, FIXED, TEXT_MAP, Columns
 from cluster.spark.pipeline.features import unwritable_features
 from cluster.spark.pipeline.files import DataFile
-from cluster.spark.pipeline.folder import DATA_FOLDER, Folder, statistics_columns
+from cluster.spark.pipeline.folder import DATA_FOLDER, Folder, new_file, statistics_columns
 from cluster.spark.pipeline.state import FORMAT, State, upgraded
 from cluster.spark.retention import RETENTIONS, corrected_retentions
 from cluster.spark.storage import PART_NAME, SparkStorage, delta_location
@@ -152,12 +152,16 @@ class Table(Folder):
         self._delta, self._state, self.version, self.columns = None, None, -1, {}
         self._files, self._unsupported = None, []
 
+    @property
+    def is_append_only(self) -> bool:
+        return self.delta.metadata().configuration.get("delta.appendOnly", "").lower() == "true"
+
     def check(self, *, deletes: bool = False) -> None:
         """Raise SparkError if the table has a feature that the pipeline cannot honour."""
         if self._unsupported:
             reason = f"uses {', '.join(self._unsupported)}, which the pipeline does not support"
             raise SparkError(f"table {self.name} {reason}; it continues when you have removed that")
-        if deletes and self.delta.metadata().configuration.get("delta.appendOnly", "").lower() == "true":
+        if deletes and self.is_append_only:
             raise SparkError(f"table {self.name} has delta.appendOnly, so no rows can be replaced or deleted; unset it")
 
     def files(self) -> list[DataFile]:
@@ -196,16 +200,12 @@ class Table(Folder):
         """Write files into a new folder of the table, without committing them."""
         folder = f"{self.name}/{DATA_FOLDER}{secrets.token_hex(8)}"
         written = storage.write(rows, folder, maxRecordsPerFile=0, **_WRITING)
-        files, now_ms = [], time.time_ns() // 10**6
+        files = []
         for path, size, footer in written:
-            if not footer.num_rows:
+            if footer.num_rows:
+                files.append(new_file(path.removeprefix(f"{self.name}/"), size, footer))
+            else:
                 self.lake.remove(path)
-                continue
-            paths = [footer.schema.column(one).path for one in range(footer.num_columns)]
-            indexes = map(paths.index, statistics_columns(paths))
-            (times_us, serials), nulls = zip(*(_range_and_nulls(footer, index) for index in indexes), strict=True)
-            inside = path.removeprefix(f"{self.name}/")
-            files.append(DataFile(inside, size, footer.num_rows, now_ms, times_us, serials, nulls))
         return files
 
     def reset(
@@ -408,9 +408,3 @@ def _list_files(delta: DeltaTable, columns: Columns) -> list[DataFile]:
     if BATCH in columns:  # other programs round the maximum down to milliseconds
         times_us = [(low, min(high + 999, _UNBOUNDED[1])) for low, high in times_us]
     return list(map(DataFile, paths, *numbers, times_us, serials, strict=True))
-
-
-def _range_and_nulls(footer: pq.FileMetaData, column: int) -> tuple[tuple[int, int], int]:
-    groups = [footer.row_group(one).column(column).statistics for one in range(footer.num_row_groups)]
-    ends = [end for one in groups if one.has_min_max for end in (one.min_raw, one.max_raw)] or [0]
-    return (min(ends), max(ends)), sum(one.null_count for one in groups)

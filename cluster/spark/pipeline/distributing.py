@@ -1,8 +1,9 @@
-"""Runs a large job of `computing.py` on Spark's executors, with one task for each range of keys.
+"""Runs large work on Spark's executors: a job of `computing.py`, or an erasure.
 
-A series belongs to one key, so the tasks are independent. Each reads the table's files itself, writes files of
-aggregates, and returns only their names. That needs no shuffle, which would cost more than the aggregation. The files
-of a task that fails are never committed, so Spark may repeat it.
+Each task reads the table's files itself, writes new ones, and returns only their names. That needs no shuffle, which
+would cost more than the work. The files of a task that fails are never committed, so Spark may repeat it.
+
+A job has one task for each range of keys. A series belongs to one key, so these are independent.
 """
 
 from collections.abc import Callable, Sequence
@@ -33,10 +34,8 @@ TASKS_MAX = 8
 def perform(job: Job, spark: SparkSession | None, report_progress: Callable[[], None]) -> Outcome:
     """Perform a job on the executors if it is large and they have this package, and otherwise in this process."""
     files = _files_to_read(job)
-    tasks = min(rows_in(files) // TASK_ROWS, TASKS_MAX)
-    if spark is not None and tasks > 1 and is_local(spark):
-        tasks = min(tasks, whole_cores())
-    if spark is None or tasks < 2 or not has_package(spark, "the pipeline aggregates on one core of its driver"):
+    tasks = usable_tasks(spark, min(rows_in(files) // TASK_ROWS, TASKS_MAX))
+    if spark is None or tasks == 1:
         return Computation(job, Keys(), report_progress).run()
 
     report_progress()
@@ -46,13 +45,33 @@ def perform(job: Job, spark: SparkSession | None, report_progress: Callable[[], 
         target=job.target._replace(folder=job.target.folder.for_executors()),
         rows_max=job.rows_max // len(ranges) + 1,
     )
-    task = F.udf(partial(_task, sent, ranges), BinaryType(), useArrow=False)  # with Arrow, Spark would need pandas
-    results = spark.range(len(ranges), numPartitions=len(ranges)).select("id", task("id")).collect()
-    return _combined(job, ranges, [msgspec.msgpack.decode(one, type=Outcome) for _, one in sorted(results)])
+    return _combined(job, ranges, on_executors(spark, partial(_compute, sent), ranges, Outcome))
 
 
-def _task(job: Job, ranges: Sequence[Keys], number: int) -> bytes:
-    return msgspec.msgpack.encode(Computation(job, ranges[number]).run())
+def usable_tasks(spark: SparkSession | None, wanted: int) -> int:
+    """Return into how many tasks work should be divided. With 1, this process should do it."""
+    if spark is None or wanted < 2:
+        return 1
+    tasks = min(wanted, whole_cores()) if is_local(spark) else wanted
+    otherwise = "the pipeline aggregates and erases on one core of its driver"
+    return tasks if tasks > 1 and has_package(spark, otherwise) else 1
+
+
+def on_executors[Part, Result](
+    spark: SparkSession, work: Callable[[Part], Result], parts: Sequence[Part], result_type: type[Result]
+) -> list[Result]:
+    """Call `work` in one task for each part, and return the results in the order of the parts."""
+    task = F.udf(partial(_task, work, parts), BinaryType(), useArrow=False)  # with Arrow, Spark would need pandas
+    results = spark.range(len(parts), numPartitions=len(parts)).select("id", task("id")).collect()
+    return [msgspec.msgpack.decode(one, type=result_type) for _, one in sorted(results)]
+
+
+def _task[Part](work: Callable[[Part], object], parts: Sequence[Part], number: int) -> bytes:
+    return msgspec.msgpack.encode(work(parts[number]))
+
+
+def _compute(job: Job, keys: Keys) -> Outcome:
+    return Computation(job, keys).run()
 
 
 def _files_to_read(job: Job) -> list[DataFile]:

@@ -1,8 +1,8 @@
 """Erases devices from a table, its rejected rows and its aggregates.
 
 The requests are stored beside the log, whose readers keep the erased readings out of later batches. A table applies
-all requests that its state does not list in one pass. For each group of files, one Spark job reads the columns that
-name the devices, and another rewrites the files that have erased rows.
+all requests that its state does not list in one pass, which rewrites the files that have erased rows
+(`redacting.py`). The files of a large table are divided among Spark's executors.
 
 If the aggregates are keyed by the device, they lose all of its windows, and only those with its later readings are
 computed again. Otherwise, all windows in the times of the rewritten files are.
@@ -13,49 +13,30 @@ file `TABLE-REQUEST` beside such a request exempts a table, which belongs to ano
 
 import contextlib
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from pathlib import PurePosixPath
-from typing import NamedTuple
-from urllib.parse import unquote
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
-from pyspark.sql import Column, DataFrame, SparkSession
-from pyspark.sql import functions as F
+from pyspark.sql import DataFrame, SparkSession
 
 from cluster.config.pipeline import ERASED, PERIODS, REJECTED_SUFFIX, TableSettings, aggregate_name
 from cluster.messages.erasures import ErasureRequest
 from cluster.output.reader import Log
-from cluster.payloads.device_messages import FALLBACKS
-from cluster.payloads.erasures import FORWARDED_PUBLISHER, ErasedDevices
-from cluster.spark.attributes import any_of
-from cluster.spark.devices import device_name, name_part
-from cluster.spark.erased import is_erased, is_named, listed_name
+from cluster.payloads.erasures import ErasedDevices
+from cluster.spark.erased import is_erased
 from cluster.spark.pipeline import aggregates
 from cluster.spark.pipeline.delta import ForeignTableError, Table
+from cluster.spark.pipeline.distributing import on_executors, usable_tasks
 from cluster.spark.pipeline.files import DataFile, chunks_of, rows_in
-from cluster.spark.pipeline.restoring import KEPT, restored_names, restored_rejected
+from cluster.spark.pipeline.redacting import Redacted, Redactor
 from cluster.spark.pipeline.state import Erasure, State, with_changes
-from cluster.spark.pipeline.tuning import INTERPRETED_ROWS, fuse, tune
-from cluster.spark.storage import SparkStorage
 
 STEP_ROWS = 20_000_000
-"""About how many rows one pair of Spark jobs covers. The other tables can load between two such steps."""
+"""About how many rows one commit covers. The other tables can load between two such steps."""
+TASK_ROWS = 2_000_000
+"""A step gets one task for each of this many rows. Fewer are rewritten before an executor has started Python."""
 ABSENT_MAX = 20  # the limit of `Erasure.absent`
-
-_STORED_ROW, _FILE = f"{KEPT}row", f"{KEPT}file"  # these columns pass unchanged through `restoring.py`
-_WHOLE_FILES = dict.fromkeys(("spark.sql.files.maxPartitionBytes", "spark.sql.files.openCostInBytes"), str(2**40))
-"""With these settings, each file is one task. Packing files together would widen their ranges of time."""
-
-
-class _Found(NamedTuple):
-    """Some rows of one file that belong to a device of the requests."""
-
-    file: DataFile
-    names: dict[tuple[str, ...], str]  # the device's name, by the keys of the requests
-    is_erased: bool  # False for its later readings
-    has_own_windows: bool  # whether the rows are aggregated under the key that is erased
-    rows: int
 
 
 def pending_erasures(table: Table, log: Log) -> list[str]:
@@ -143,26 +124,20 @@ class _Pass:
         return [name for untils_us in self._own.untils_us.values() for name in untils_us]
 
     def erase_in(self, owner: Table, files: list[DataFile]) -> None:
-        tune(self._spark, rows_in(files))
-        fuse(self._spark, owner is self._table and rows_in(files) > INTERPRETED_ROWS)
-        with SparkStorage(self._spark, owner.lake) as storage:
-            found = self._search(storage, owner, files)
-            erased = [one for one in found if one.is_erased]
-            if replaced := list(dict.fromkeys(one.file for one in erased)):
-                owner.check(deletes=True)
-                with _configured(self._spark, _WHOLE_FILES):
-                    kept = self._read(storage, owner, replaced).where(~is_erased(self._erased))
-                    rewritten = owner.write(storage, kept.select(f"`{_STORED_ROW}`.*"))
-                shared_times_us = sorted({one.file.times_us for one in erased if not one.has_own_windows})
-                state = with_changes(owner.state, shared_times_us) if owner is self._table else owner.state
-                owner.commit(state, rewritten, replaced)
-        for one in found:
-            for keys, name in one.names.items():
-                if one.is_erased:
-                    self._counts[keys][name] += one.rows
-                elif owner is self._table and name in self._own.untils_us.get(keys, ()):
-                    self._later_keys.add(name)
-                    self._later_times_us.add(one.file.times_us)
+        results = self._redact(owner, files)
+        if changed := [one for one in results if any(rows.is_erased for rows in one.found)]:
+            shared = [one for one in changed if any(rows.is_erased and not rows.has_own_windows for rows in one.found)]
+            shared_times_us = sorted({one.file.times_us for one in shared})
+            state = with_changes(owner.state, shared_times_us) if owner is self._table else owner.state
+            owner.commit(state, [one.kept for one in changed if one.kept], [one.file for one in changed])
+        for file, found, _ in results:
+            for one in found:
+                for keys, name in zip(self._erased.untils_us, one.names, strict=True):
+                    if one.is_erased:
+                        self._counts[keys][name] += one.rows
+                    elif owner is self._table and name in self._own.untils_us.get(keys, ()):
+                        self._later_keys.add(name)
+                        self._later_times_us.add(file.times_us)
 
     def with_later_readings(self, state: State) -> State:
         if not self._later_keys:
@@ -175,47 +150,24 @@ class _Pass:
         absent = tuple(name for name in request.devices if not counts[name])[:ABSENT_MAX]
         return Erasure(device, request.keys, request.until_us, sum(counts[name] for name in request.devices), absent)
 
-    def _search(self, storage: SparkStorage, owner: Table, files: list[DataFile]) -> list[_Found]:
-        all_keys = list(self._erased.untils_us)
-        rows = self._read(storage, owner, files, with_file=True).where(is_named(self._erased))
-        names = F.array(*map(listed_name, all_keys))
-        groups = rows.groupBy(f"`{_FILE}`", names, is_erased(self._erased), self._has_own_windows()).count()
-        by_name: defaultdict[str, list[DataFile]] = defaultdict(list)  # other programs may reuse a name in a folder
-        for file in files:
-            by_name[PurePosixPath(file.path).name].append(file)
-        return [
-            _Found(file, dict(zip(all_keys, names, strict=True)), *rest)
-            for uri, names, *rest in groups.collect()
-            for file in by_name[unquote(uri.rpartition("/")[2])]
-        ]
-
-    def _has_own_windows(self) -> Column:
-        """A row without the attributes that name its device can be aggregated under an incomplete or empty key."""
-        has_name = (
-            device_name(keys).isNotNull() if self._has_fallback else F.coalesce(name_part(keys[-1]) != "", F.lit(False))
-            for keys in self._own.untils_us
+    def _redact(self, owner: Table, files: list[DataFile]) -> list[Redacted]:
+        redactor = Redactor(
+            owner.for_executors(),
+            owner.columns,
+            owner.state.sources,
+            has_json=owner is not self._table,
+            erased=self._erased,
+            own=self._own,
+            has_fallback=self._has_fallback,
+            only_searches=owner.is_append_only,  # the commit would fail in each round, and leave the new files behind
         )
-        return is_erased(self._own) & any_of(list(has_name))
-
-    def _read(
-        self, storage: SparkStorage, owner: Table, files: list[DataFile], *, with_file: bool = False
-    ) -> DataFrame:
-        """Return the rows with what `listed_name` needs of the log's columns, and the stored row or the file's URI."""
-        stored = owner.read(storage, files, owner.columns_in(files))
-        kept = F.input_file_name().alias(_FILE) if with_file else F.struct("*").alias(_STORED_ROW)
-        if owner is not self._table:
-            return restored_rejected(stored.select("*", kept), self._table.state)
-        attributes = {*FALLBACKS, FORWARDED_PUBLISHER}.union(*self._erased.untils_us)
-        return stored.select(kept, *restored_names(stored, owner.columns, owner.state, attributes))
+        tasks = usable_tasks(self._spark, min(rows_in(files) // TASK_ROWS, len(files)))
+        if tasks == 1:
+            return _redact_each(redactor, files)
+        parts = [files[first::tasks] for first in range(tasks)]
+        results = on_executors(self._spark, partial(_redact_each, redactor), parts, list[Redacted])
+        return [one for part in results for one in part]
 
 
-@contextlib.contextmanager
-def _configured(spark: SparkSession, settings: Mapping[str, str]) -> Iterator[None]:
-    before = {name: spark.conf.get(name) for name in settings}
-    try:
-        for name, value in settings.items():
-            spark.conf.set(name, value)
-        yield
-    finally:
-        for name, former in before.items():
-            spark.conf.set(name, str(former))
+def _redact_each(redactor: Redactor, files: list[DataFile]) -> list[Redacted]:
+    return [redactor.redact(one) for one in files]

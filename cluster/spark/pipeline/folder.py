@@ -1,9 +1,10 @@
 """Reads and writes the data files of a table with PyArrow. Unlike a `Table`, a `Folder` can be sent to an executor."""
 
+import itertools
 import secrets
 import time
 import uuid
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -38,15 +39,20 @@ class Folder:
 
     def write_arrow(self, rows: pa.Table) -> DataFile:
         """Write one file, without committing it."""
+        return self.write_groups([rows])
+
+    def write_groups(self, groups: Iterable[pa.Table]) -> DataFile:
+        """Write one file with these row groups, without committing it."""
         path = f"{DATA_FOLDER}{secrets.token_hex(8)}/part-0-{uuid.uuid4()}-c0.zstd.parquet"
-        sink, texts = pa.BufferOutputStream(), [one.name for one in rows.schema if one.type == pa.string()]
-        pq.write_table(
-            rows, sink, compression="zstd", use_dictionary=texts, store_schema=False, write_page_checksum=True
-        )
+        first = next(remaining := iter(groups))
+        sink, texts = pa.BufferOutputStream(), [one.name for one in first.schema if one.type == pa.string()]
+        with pq.ParquetWriter(
+            sink, first.schema, compression="zstd", use_dictionary=texts, store_schema=False, write_page_checksum=True
+        ) as writer:
+            for rows in itertools.chain([first], remaining):
+                writer.write_table(rows)
         self.write_file(path, data := sink.getvalue().to_pybytes())
-        ranged = (rows[one].cast(pa.int64()).to_numpy() for one in statistics_columns(rows.column_names))
-        times_us, serials = ((int(column.min()), int(column.max())) for column in ranged)
-        return DataFile(path, len(data), len(rows), time.time_ns() // 10**6, times_us, serials)
+        return new_file(path, len(data), pq.read_metadata(pa.BufferReader(data)))
 
     def write_file(self, path: str, data: bytes) -> None:
         """Create a file durably, at most one folder below the table's."""
@@ -68,3 +74,17 @@ class Folder:
 def statistics_columns(columns: Collection[str]) -> tuple[str, str]:
     """Return the columns whose ranges a `DataFile` has."""
     return (TIME, BATCH) if BATCH in columns else (START, VERSION)
+
+
+def new_file(path: str, size: int, footer: pq.FileMetaData) -> DataFile:
+    """Describe a file that the pipeline has just written."""
+    paths = [footer.schema.column(one).path for one in range(footer.num_columns)]
+    indexes = map(paths.index, statistics_columns(paths))
+    (times_us, serials), nulls = zip(*(_range_and_nulls(footer, index) for index in indexes), strict=True)
+    return DataFile(path, size, footer.num_rows, time.time_ns() // 10**6, times_us, serials, nulls)
+
+
+def _range_and_nulls(footer: pq.FileMetaData, column: int) -> tuple[tuple[int, int], int]:
+    groups = [footer.row_group(one).column(column).statistics for one in range(footer.num_row_groups)]
+    ends = [end for one in groups if one.has_min_max for end in (one.min_raw, one.max_raw)] or [0]
+    return (min(ends), max(ends)), sum(one.null_count for one in groups)

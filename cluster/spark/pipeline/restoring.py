@@ -8,13 +8,13 @@ output) has a map per type instead. A column's type decides its map. A rescued o
     tagged   {door: (log_map "flags", text "true")}
     log      numbers = {temp: 21.5}, flags = {door: true}
 
-Values that the `derive` setting has computed are left out. Columns whose names start with KEPT are passed through.
+Values that the `derive` setting has computed are left out.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
-from pyspark.sql import Column, DataFrame
+from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from cluster.helpers.timestamps import UNSET_GPS_S
@@ -27,7 +27,6 @@ from cluster.spark.pipeline.state import State
 from cluster.spark.pipeline.typed import ORIGIN
 from cluster.spark.times import event_time
 
-KEPT = "kept "
 _SQL_TYPE_OF_MAP = {"numbers": "double", "integers": "decimal(20,0)", "flags": "boolean", "strings": "string"}
 _MAP_OF_COLUMN_TYPE = {"double": "numbers", "long": "integers", "boolean": "flags", "string": "strings"}
 _SPELLINGS = {
@@ -44,13 +43,9 @@ class _Entry(NamedTuple):
     is_present: str
 
 
-def _guessed_map(text_sql: str) -> str:
-    """Return SQL that guesses the log's map for a text, by how Spark prints numbers and booleans."""
-    cases = (f"WHEN {text_sql} RLIKE {literal(pattern)} THEN '{log_map}'" for log_map, pattern in _SPELLINGS.items())
-    return f"CASE {' '.join(cases)} ELSE 'strings' END"
-
-
-_GUESSED_MAP = _guessed_map("text")  # for the SQL variable `text`
+_GUESSES = (f"WHEN text RLIKE {literal(pattern)} THEN '{log_map}'" for log_map, pattern in _SPELLINGS.items())
+_GUESSED_MAP = f"CASE {' '.join(_GUESSES)} ELSE 'strings' END"
+"""SQL that guesses the log's map for the variable `text`, by how Spark prints numbers and booleans."""
 
 
 def restored(
@@ -67,7 +62,7 @@ def restored(
         for log_map, entry in _column_entries(name, attributes[name]).items():
             entries[log_map].append(entry)
     maps = [f"{_map_sql(own, _SQL_TYPE_OF_MAP[log_map])} AS {log_map}" for log_map, own in entries.items()]
-    rows = rows.selectExpr(*_passed_sql(rows), RESCUED, *maps)
+    rows = rows.selectExpr(*_passed_sql(), RESCUED, *maps)
     if has_rescued:
         is_failed_derivation = f"startswith(name, '{FAILED_PREFIX}') AND text = '{FAILED}'"
         is_in_column = " OR ".join(f"isnotnull({log_map}[name])" for log_map in _SQL_TYPE_OF_MAP)
@@ -80,26 +75,6 @@ def restored(
     rows = rows.withColumn("nulls", F.expr("CAST(array() AS array<string>)")).drop(RESCUED, "tagged")
     may_have_stamps = has_rescued or not attributes.keys().isdisjoint(STAMPS)
     return _finished(rows, state, may_have_stamps=may_have_stamps, is_time_hidden=is_time_hidden)
-
-
-def restored_names(rows: DataFrame, columns: Columns, state: State, attributes: Collection[str]) -> list[Column]:
-    """Return the columns from which a row's device name is computed: the given attributes, and the row's origin.
-
-    This is much faster than `restored`, which restores every attribute.
-    """
-    by_attribute = _layout_of(rows, columns, state).by_attribute
-    maps = []
-    for kind, log_map in _MAP_OF_COLUMN_TYPE.items():
-        entries = []
-        for name in sorted(attributes):
-            stored = (by_attribute.get(name) or by_attribute.get(DERIVED + name, {})).get(kind)
-            text = f"{RESCUED}[{literal(name)}]"
-            rescued = f"IF(isnotnull({text}) AND {_guessed_map(text)} = '{log_map}', {text}, NULL)"
-            sources = [identifier(stored), rescued] if stored else [rescued]
-            values = (f"try_cast({one} AS {_SQL_TYPE_OF_MAP[log_map]})" for one in sources)
-            entries.append(f"{literal(name)}, coalesce({', '.join(values)})")
-        maps.append(f"map({', '.join(entries)}) AS {log_map}")
-    return [F.expr(one) for one in (*maps, *_origin_sql())]
 
 
 def _layout_of(rows: DataFrame, columns: Columns, state: State) -> Layout:
@@ -116,7 +91,7 @@ def restored_rejected(rows: DataFrame, state: State) -> DataFrame:
     was_string = f"contains(attributes, {quoted_member})"
     log_map = f"CASE WHEN isnull(text) THEN 'nulls' WHEN {was_string} THEN 'strings' ELSE {_GUESSED_MAP} END"
     rows = rows.selectExpr(
-        *_passed_sql(rows), f"transform_values({texts}, (name, text) -> {_tag(log_map, 'text')}) AS tagged"
+        *_passed_sql(), f"transform_values({texts}, (name, text) -> {_tag(log_map, 'text')}) AS tagged"
     )
     nulls = "map_keys(map_filter(tagged, (name, value) -> value.log_map = 'nulls')) AS nulls"
     maps = (f"{_tagged_sql(one)} AS {one}" for one in _SQL_TYPE_OF_MAP)
@@ -158,14 +133,10 @@ def _map_sql(entries: Sequence[_Entry], sql_type: str) -> str:
     return f"IF({lacks_some}, map_concat({', '.join(singles)}), {whole})"
 
 
-def _origin_sql() -> list[str]:
+def _passed_sql() -> list[str]:
     # The rows of other programs may have no origin, and no filter selects a row without a publisher.
     filled = {"_publisher": "coalesce(_publisher, '')", "_accepted": f"coalesce(_accepted, {TIME})"}
-    return [f"{filled.get(in_table, in_table)} AS {in_log}" for in_table, in_log in ORIGIN.items()]
-
-
-def _passed_sql(rows: DataFrame) -> list[str]:
-    return [TIME, *_origin_sql(), *(identifier(one) for one in rows.columns if one.startswith(KEPT))]
+    return [TIME, *(f"{filled.get(in_table, in_table)} AS {in_log}" for in_table, in_log in ORIGIN.items())]
 
 
 def _finished(

@@ -16,10 +16,11 @@ import pyarrow.parquet as pq
 
 from cluster.config.pipeline import TableSettings
 from cluster.payloads.device_messages import FALLBACKS, device_name
-from cluster.spark.pipeline.arrays import ARROW_TYPES, Integers, distinct, integers, run_lengths, run_starts
+from cluster.spark.pipeline.arrays import ARROW_TYPES, Integers, integers, run_lengths, run_starts
 from cluster.spark.pipeline.columns import ACCEPTED_ORDER, BATCH, RESCUED, TIME, Columns
 from cluster.spark.pipeline.files import DataFile
 from cluster.spark.pipeline.folder import Folder
+from cluster.spark.pipeline.naming import distinct_attributes
 from cluster.spark.pipeline.periods import Grid
 from cluster.spark.pipeline.quantities import is_dated_by_arrival, quantities
 from cluster.spark.pipeline.series import Keys, Series
@@ -150,18 +151,9 @@ class Scanner:
             column = rows[settings.keys[0]]
             if column.type == pa.string() and pc.all(pc.not_equal(column, ""), skip_nulls=False).as_py():
                 return column
-        naming = [one for one in rows.column_names if one != RESCUED and self._may_name_device(one)]
-        for name in {*settings.keys, *FALLBACKS} if RESCUED in rows.column_names else ():
-            rescued, sources = pc.map_lookup(rows[RESCUED], name, "first"), sources | {f"rescued {name}": name}
-            if rescued.null_count < len(rows):  # a boolean names no device
-                rows = rows.add_column(0, f"rescued {name}", pc.replace_substring_regex(rescued, "^(true|false)$", ""))
-                naming.insert(0, f"rescued {name}")
-        combinations, combination_of_row = distinct(rows, naming)
-        names = []
-        for row in combinations:
-            attributes = {sources.get(column, column): value for column, value in row.items() if value is not None}
-            names.append(device_name(attributes, settings.keys, fallback=settings.fallback is not False) or "")
-        return pa.chunked_array([pa.array(names, pa.string()).take(combination_of_row)])
+        devices, device_of_row = distinct_attributes(rows, {*settings.keys, *FALLBACKS}, sources)
+        names = [device_name(one, settings.keys, fallback=settings.fallback is not False) or "" for one in devices]
+        return pa.chunked_array([pa.array(names, pa.string()).take(device_of_row)])
 
     def _parts(self, rows: pa.Table) -> Iterator[Readings]:
         """Sort the rows by key and time once for all quantities, and yield the readings of a few keys at a time."""

@@ -157,7 +157,7 @@ class History:
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
         keys = config.erasure_keys or config.device_keys
         self._owner_keys = keys if len(keys) > 1 and self._columns.station in keys else ()
-        """The attributes that tell the devices of one station apart, or none if each station is one device."""
+        """The attributes that distinguish the devices of one station, or none if each station is one device."""
         self.extractor = Extractor(self._columns, self.quantities, limits)
         self._indexed = indexed or quantities
         self._indexer = self.extractor if indexed is None else Extractor(self._columns, indexed, limits)

@@ -1,0 +1,154 @@
+"""Rewrites a file of a table without the rows of erased devices. It runs in the driver or on an executor.
+
+It first reads only the columns that name the devices, and leaves a file without erased rows as it is.
+"""
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from cluster.payloads.device_messages import FALLBACKS, device_name
+from cluster.payloads.erasures import FORWARDED_PUBLISHER, ErasedDevices, listed_name
+from cluster.spark.pipeline.arrays import ARROW_TYPES, Flags, Integers, distinct, integers
+from cluster.spark.pipeline.columns import BATCH, DERIVED, RESCUED, TIME, Columns, Layout, Sources
+from cluster.spark.pipeline.files import DataFile
+from cluster.spark.pipeline.folder import Folder
+from cluster.spark.pipeline.naming import distinct_attributes
+
+SEARCHED_ROWS = 500_000  # at a time
+COPIED_ROWS = 100_000  # at a time, and at most in a row group of the new file
+
+_PUBLISHER, _ACCEPTED = "_publisher", "_accepted"
+_NEVER = np.iinfo(np.int64).min  # the time until which the rows of other devices are erased
+
+
+class Found(NamedTuple):
+    """Some rows of a file that belong to a device of the requests."""
+
+    names: list[str]
+    """The device's name by each of the keys of `ErasedDevices.untils_us`."""
+    is_erased: bool  # False for its later readings
+    has_own_windows: bool  # whether the rows are aggregated under the key that is erased
+    rows: int
+
+
+class Redacted(NamedTuple):
+    file: DataFile
+    found: list[Found]
+    kept: DataFile | None
+    """The new file, if the old one has both erased rows and others."""
+
+
+class Redactor(NamedTuple):
+    """Erases devices from the files of a table of rows, or of its rejected rows."""
+
+    folder: Folder
+    columns: Columns
+    sources: Sources
+    has_json: bool  # whether the attributes are in one column, as those of rejected rows are
+    erased: ErasedDevices
+    own: ErasedDevices
+    """The requests that name their devices as the aggregates do."""
+    has_fallback: bool
+    only_searches: bool = False
+
+    def redact(self, file: DataFile) -> Redacted:
+        found, marks = [], [np.zeros(0, np.bool_)]
+        with self.folder.open(file) as parquet:
+            sources = self._naming_columns()
+            wanted = {name.lower() for name in (*sources, TIME, _ACCEPTED, RESCUED)}
+            stored = [name for name in parquet.schema_arrow.names if name.lower() in wanted]
+            for batch in parquet.iter_batches(SEARCHED_ROWS, columns=stored, use_threads=False):
+                is_erased, in_batch = self._search(self._conformed(batch), sources)
+                marks.append(is_erased)
+                found += in_batch
+            is_kept = ~np.concatenate(marks)
+            if self.only_searches or is_kept.all() or not is_kept.any():
+                return Redacted(file, found, None)
+            return Redacted(file, found, self.folder.write_groups(self._kept_rows(parquet, is_kept)))
+
+    def _naming_columns(self) -> Sources:
+        """Return the columns that may name a device, each with its attribute."""
+        if self.has_json:
+            return {name: name for name in ("attributes", _PUBLISHER)}
+        by_attribute = Layout(self.columns, self.sources).by_attribute
+        return {_PUBLISHER: _PUBLISHER} | {
+            column: name
+            for name in self._naming_attributes()
+            for column in (by_attribute.get(name) or by_attribute.get(DERIVED + name, {})).values()
+        }
+
+    def _naming_attributes(self) -> set[str]:
+        return {*FALLBACKS, FORWARDED_PUBLISHER}.union(*self.erased.untils_us)
+
+    def _conformed(self, batch: pa.RecordBatch) -> pa.Table:
+        """Return rows with the table's names and types. Other programs use others, and may omit the pipeline's own."""
+        spellings = {name.lower(): name for name in self.columns}
+        columns = {spellings.get(name.lower(), name): batch[name] for name in batch.schema.names}
+        for name in (TIME, _ACCEPTED, BATCH):
+            columns.setdefault(name, pa.nulls(len(batch)))
+        for name, column in columns.items():
+            columns[name] = column.cast(ARROW_TYPES.get(self.columns.get(name, ""), column.type), safe=False)
+        return pa.table(columns)
+
+    def _search(self, rows: pa.Table, sources: Sources) -> tuple[Flags, list[Found]]:
+        """Mark the erased rows, and count those of each device of the requests."""
+        devices, device_of_row = self._devices(rows, sources)
+        names = [self._names(one) for one in devices]
+        untils_us = np.array([self._until_us(one) for one in names], np.int64)[device_of_row]
+        accepted_us = integers(pc.coalesce(rows[_ACCEPTED], rows[TIME]))
+        is_erased, found = accepted_us <= untils_us, []
+        named = np.flatnonzero(untils_us > _NEVER)
+        named = named[np.argsort(device_of_row[named], kind="stable")]
+        for own in np.split(named, np.flatnonzero(np.diff(device_of_row[named])) + 1) if len(named) else ():
+            device = device_of_row[own[0]]
+            erased = int(is_erased[own].sum())
+            with_windows = int((accepted_us[own] <= self._own_until_us(devices[device])).sum())
+            found += [
+                Found(names[device], True, True, with_windows),
+                Found(names[device], True, False, erased - with_windows),
+                Found(names[device], False, False, len(own) - erased),
+            ]
+        return is_erased, [one for one in found if one.rows]
+
+    def _devices(self, rows: pa.Table, sources: Sources) -> tuple[list[dict[str, Any]], Integers]:
+        """Return the distinct attributes that name a device, with the publisher, and each row's index in that list."""
+        if not self.has_json:
+            return distinct_attributes(rows, {_PUBLISHER, *self._naming_attributes()}, sources)
+        combinations, indexes = distinct(rows, [name for name in sources if name in rows.column_names])
+        return [_decoded(one.get("attributes")) | {_PUBLISHER: one.get(_PUBLISHER)} for one in combinations], indexes
+
+    def _names(self, device: dict[str, Any]) -> list[str]:
+        return [listed_name(device, keys, device.get(_PUBLISHER) or "") for keys in self.erased.untils_us]
+
+    def _until_us(self, names: list[str]) -> int:
+        by_keys = zip(self.erased.untils_us.values(), names, strict=True)
+        return max((untils_us.get(name, _NEVER) for untils_us, name in by_keys), default=_NEVER)
+
+    def _own_until_us(self, device: dict[str, Any]) -> int:
+        """A row without the attributes that name its device can be aggregated under an incomplete or empty key."""
+        for keys, untils_us in self.own.untils_us.items():
+            if device_name(device, keys if self.has_fallback else keys[-1:], fallback=self.has_fallback):
+                return untils_us.get(listed_name(device, keys, ""), _NEVER)
+        return _NEVER
+
+    def _kept_rows(self, parquet: pq.ParquetFile, is_kept: Flags) -> Iterator[pa.Table]:
+        """Yield the rows by row group, so that readers can skip as much of the new file as of the old one."""
+        first = 0
+        for group in range(parquet.num_row_groups):
+            for batch in parquet.iter_batches(COPIED_ROWS, [group], use_threads=False):
+                if (own := is_kept[first : first + len(batch)]).any():
+                    yield self._conformed(batch.filter(own))
+                first += len(batch)
+
+
+def _decoded(attributes: str | None) -> dict[str, Any]:
+    with contextlib.suppress(msgspec.DecodeError):  # another program's row is then named by its publisher
+        return msgspec.json.decode(attributes or "{}", type=dict[str, Any])
+    return {}
