@@ -134,9 +134,12 @@ class CounterPart(msgspec.Struct, array_like=True, gc=False):
 
     def whole_increase(self) -> Number:
         """Return the increase from the first value to the last, taking neither for a stray."""
-        begins_with_stray = len(self.head) > 2 and is_first_stray(*self.head[:3])
-        skipped = counter_step(*self.head[:2]) if begins_with_stray else 0
+        skipped = counter_step(*self.head[:2]) if self.begins_with_stray() else 0
         return storable(skipped + self.increase() + held_step(self.context))
+
+    def begins_with_stray(self) -> bool:
+        """Return whether the first value is a stray, if the counter has no values before these."""
+        return len(self.head) > 2 and bool(is_first_stray(*self.head[:3]))
 
     def has_reset(self) -> bool:
         """Return whether the counter was reset. A stray at either end can look like that too."""
@@ -153,7 +156,8 @@ def interleaved(parts: Sequence[CounterPart], first: CounterPart, last: CounterP
     which gives its own ends the neighbours that reveal a stray. If there was a reset, the part that has counted most
     has seen most of what preceded it. Otherwise the parts differ only by strays that they have taken for resets.
 
-    Of the parts that agree, the one that holds back least is chosen. For a part that ends early, the step to the last
+    A part that begins late can make the first value look like a stray, so among the parts that agree on the increase,
+    `first` decides that. The one that holds back least is then chosen. For a part that ends early, the step to the last
     value can be large enough to be held, although another part has seen the values in between.
     """
     candidates = []
@@ -166,4 +170,8 @@ def interleaved(parts: Sequence[CounterPart], first: CounterPart, last: CounterP
     best = choose(candidates, key=CounterPart.whole_increase)
     tolerance = ROUNDING * max(map(abs, (*best.head, *best.context)), default=0)
     agreeing = [one for one in candidates if abs(one.whole_increase() - best.whole_increase()) <= tolerance]
-    return min(agreeing, key=lambda one: abs(held_step(one.context)), default=best)  # infinite increases never agree
+
+    def shortcomings(one: CounterPart) -> tuple[bool, Number]:
+        return one.begins_with_stray() != first.begins_with_stray(), abs(held_step(one.context))
+
+    return min(agreeing, key=shortcomings, default=best)  # infinite increases never agree

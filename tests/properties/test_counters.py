@@ -199,6 +199,14 @@ def test_overlapping_summaries_of_a_steady_meter_give_last_minus_first_in_any_or
         assert whole.result("increase") == pytest.approx(300 * step)
 
 
+def test_a_summary_that_begins_late_does_not_make_the_first_value_a_stray():
+    routes = [[*((at, 100 + 10 * at) for at in range(11)), (20, 200.5)], [(11, 200.01), (12, 200.02)]]
+    for one, other in permutations(routes):
+        whole = summary_of(one)
+        whole.merge("increase", summary_of(other))
+        assert whole.result("increase") == pytest.approx(100.5)
+
+
 def through_gateways(values, rng, gateways):
     """Return the increase of values that take random gateways. The first and last three are in other summaries."""
     routes = [[] for _ in range(gateways)]
