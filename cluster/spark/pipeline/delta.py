@@ -187,6 +187,9 @@ class Table(Folder):
         old, new = ({(one.path, one.times_us) for one in files} for files in (before, self.files()))
         return sorted({times_us for _, times_us in old ^ new})
 
+    def arrow_schema(self) -> pa.Schema:
+        return pa.schema(self.delta.schema().to_arrow())
+
     def columns_in(self, files: Sequence[DataFile]) -> Columns:
         """Return the built-in columns and those that one of the files has."""
         names = {name.lower() for one in files for name in self._footer(one).schema.to_arrow_schema().names}

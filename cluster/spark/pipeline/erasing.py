@@ -154,6 +154,7 @@ class _Pass:
         redactor = Redactor(
             owner.for_executors(),
             owner.columns,
+            owner.arrow_schema(),
             owner.state.sources,
             has_json=owner is not self._table,
             erased=self._erased,

@@ -39,16 +39,14 @@ class Folder:
 
     def write_arrow(self, rows: pa.Table) -> DataFile:
         """Write one file, without committing it."""
-        return self.write_groups([rows])
+        return self.write_groups([rows], use_dictionary=[one.name for one in rows.schema if one.type == pa.string()])
 
-    def write_groups(self, groups: Iterable[pa.Table]) -> DataFile:
+    def write_groups(self, groups: Iterable[pa.Table], *, use_dictionary: list[str] | bool = True) -> DataFile:
         """Write one file with these row groups, without committing it."""
         path = f"{DATA_FOLDER}{secrets.token_hex(8)}/part-0-{uuid.uuid4()}-c0.zstd.parquet"
-        first = next(remaining := iter(groups))
-        sink, texts = pa.BufferOutputStream(), [one.name for one in first.schema if one.type == pa.string()]
-        with pq.ParquetWriter(
-            sink, first.schema, compression="zstd", use_dictionary=texts, store_schema=False, write_page_checksum=True
-        ) as writer:
+        first, sink = next(remaining := iter(groups)), pa.BufferOutputStream()
+        options = {"compression": "zstd", "store_schema": False, "write_page_checksum": True}
+        with pq.ParquetWriter(sink, first.schema, use_dictionary=use_dictionary, **options) as writer:
             for rows in itertools.chain([first], remaining):
                 writer.write_table(rows)
         self.write_file(path, data := sink.getvalue().to_pybytes())

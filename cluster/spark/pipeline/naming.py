@@ -1,11 +1,13 @@
 """Reads the attributes that name a device from a table's rows, so that Python names each device only once."""
 
+import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from cluster.spark.numerals import PRINTED_DOUBLE
 from cluster.spark.pipeline.arrays import Integers, distinct
 from cluster.spark.pipeline.columns import RESCUED
 
@@ -18,17 +20,25 @@ def distinct_attributes(
     Args:
         sources: The attribute of each column that has another name.
     """
-    # A later column overrides an earlier one. Numeric text is in a number's column too, but names as text.
     columns = [one for one in rows.column_names if one != RESCUED and sources.get(one, one) in names]
+    # Numeric text is in a number's column too, but names a device as text. So that column comes last, and wins.
     columns.sort(key=lambda one: rows[one].type == pa.string())
-    attribute_of = {one: sources.get(one, one) for one in columns}
+    rescued = {}
     for name in names if RESCUED in rows.column_names else ():
-        rescued = pc.map_lookup(rows[RESCUED], name, "first")
-        if rescued.null_count < len(rows):
-            # As in `station_name`, a boolean names no device, and 28.0 names "28".
-            text = pc.replace_substring_regex(rescued, r"^(?:true|false|(-?\d{1,7})\.0)$", r"\1")
-            rows = rows.append_column(f"rescued {name}", text)
-            attribute_of = {f"rescued {name}": name} | attribute_of
-    combinations, indexes = distinct(rows, list(attribute_of))
-    found = [{attribute_of[one]: value for one, value in row.items() if value is not None} for row in combinations]
-    return found, indexes
+        if (texts := pc.map_lookup(rows[RESCUED], name, "first")).null_count < len(rows):
+            rescued[f"rescued {name}"] = name
+            rows = rows.append_column(f"rescued {name}", texts)
+
+    def attributes(row: dict[str, Any]) -> dict[str, Any]:
+        found = {name: _restored(row[one]) for one, name in rescued.items() if row[one] is not None}
+        return found | {sources.get(one, one): row[one] for one in columns if row[one] is not None}
+
+    combinations, indexes = distinct(rows, [*rescued, *columns])
+    return [attributes(one) for one in combinations], indexes
+
+
+def _restored(text: str) -> str | float | bool:
+    """Guess what a rescued text was. A boolean names no device, and 28.0 names "28"."""
+    if text in ("true", "false"):
+        return text == "true"
+    return float(text) if re.fullmatch(PRINTED_DOUBLE, text) else text

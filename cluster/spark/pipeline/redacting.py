@@ -3,7 +3,6 @@
 It first reads only the columns that name the devices, and leaves a file without erased rows as it is.
 """
 
-import contextlib
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
@@ -15,14 +14,14 @@ import pyarrow.parquet as pq
 
 from cluster.payloads.device_messages import FALLBACKS, device_name
 from cluster.payloads.erasures import FORWARDED_PUBLISHER, ErasedDevices, listed_name
-from cluster.spark.pipeline.arrays import ARROW_TYPES, Flags, Integers, distinct, integers
+from cluster.spark.pipeline.arrays import Flags, Integers, distinct, integers
 from cluster.spark.pipeline.columns import BATCH, DERIVED, RESCUED, TIME, Columns, Layout, Sources
 from cluster.spark.pipeline.files import DataFile
 from cluster.spark.pipeline.folder import Folder
 from cluster.spark.pipeline.naming import distinct_attributes
 
-SEARCHED_ROWS = 500_000  # at a time
-COPIED_ROWS = 100_000  # at a time, and at most in a row group of the new file
+SEARCHED_ROWS = 500_000  # the most rows whose naming columns are in memory at once
+WHOLE_ROWS = 50_000  # the same for whole rows, and so the most in a row group of the new file
 
 _PUBLISHER, _ACCEPTED = "_publisher", "_accepted"
 _NEVER = np.iinfo(np.int64).min  # the time until which the rows of other devices are erased
@@ -50,6 +49,7 @@ class Redactor(NamedTuple):
 
     folder: Folder
     columns: Columns
+    schema: pa.Schema  # of the same columns
     sources: Sources
     has_json: bool  # whether the attributes are in one column, as those of rejected rows are
     erased: ErasedDevices
@@ -64,7 +64,8 @@ class Redactor(NamedTuple):
             sources = self._naming_columns()
             wanted = {name.lower() for name in (*sources, TIME, _ACCEPTED, RESCUED)}
             stored = [name for name in parquet.schema_arrow.names if name.lower() in wanted]
-            for batch in parquet.iter_batches(SEARCHED_ROWS, columns=stored, use_threads=False):
+            batch_rows = WHOLE_ROWS if self.has_json else SEARCHED_ROWS
+            for batch in parquet.iter_batches(batch_rows, columns=stored, use_threads=False):
                 is_erased, in_batch = self._search(self._conformed(batch), sources)
                 marks.append(is_erased)
                 found += in_batch
@@ -89,13 +90,11 @@ class Redactor(NamedTuple):
 
     def _conformed(self, batch: pa.RecordBatch) -> pa.Table:
         """Return rows with the table's names and types. Other programs use others, and may omit the pipeline's own."""
-        spellings = {name.lower(): name for name in self.columns}
-        columns = {spellings.get(name.lower(), name): batch[name] for name in batch.schema.names}
+        stored = {name.lower(): batch[name] for name in batch.schema.names}
         for name in (TIME, _ACCEPTED, BATCH):
-            columns.setdefault(name, pa.nulls(len(batch)))
-        for name, column in columns.items():
-            columns[name] = column.cast(ARROW_TYPES.get(self.columns.get(name, ""), column.type), safe=False)
-        return pa.table(columns)
+            stored.setdefault(name, pa.nulls(len(batch)))
+        fields = [one for one in self.schema if one.name.lower() in stored]
+        return pa.table({one.name: stored[one.name.lower()].cast(one.type, safe=False) for one in fields})
 
     def _search(self, rows: pa.Table, sources: Sources) -> tuple[Flags, list[Found]]:
         """Mark the erased rows, and count those of each device of the requests."""
@@ -122,7 +121,9 @@ class Redactor(NamedTuple):
         if not self.has_json:
             return distinct_attributes(rows, {_PUBLISHER, *self._naming_attributes()}, sources)
         combinations, indexes = distinct(rows, [name for name in sources if name in rows.column_names])
-        return [_decoded(one.get("attributes")) | {_PUBLISHER: one.get(_PUBLISHER)} for one in combinations], indexes
+        names = self._naming_attributes()
+        devices = [_decoded(one.get("attributes"), names) | {_PUBLISHER: one.get(_PUBLISHER)} for one in combinations]
+        return devices, indexes
 
     def _names(self, device: dict[str, Any]) -> list[str]:
         return [listed_name(device, keys, device.get(_PUBLISHER) or "") for keys in self.erased.untils_us]
@@ -142,13 +143,16 @@ class Redactor(NamedTuple):
         """Yield the rows by row group, so that readers can skip as much of the new file as of the old one."""
         first = 0
         for group in range(parquet.num_row_groups):
-            for batch in parquet.iter_batches(COPIED_ROWS, [group], use_threads=False):
+            for batch in parquet.iter_batches(WHOLE_ROWS, [group], use_threads=False):
                 if (own := is_kept[first : first + len(batch)]).any():
-                    yield self._conformed(batch.filter(own))
+                    yield self._conformed(batch).filter(own)
                 first += len(batch)
 
 
-def _decoded(attributes: str | None) -> dict[str, Any]:
-    with contextlib.suppress(msgspec.DecodeError):  # another program's row is then named by its publisher
-        return msgspec.json.decode(attributes or "{}", type=dict[str, Any])
-    return {}
+def _decoded(attributes: str | None, names: set[str]) -> dict[str, Any]:
+    """Return some members of a JSON object."""
+    try:
+        members = msgspec.json.decode(attributes or "{}", type=dict[str, Any])
+    except msgspec.DecodeError:  # another program's row, which is then named by its publisher
+        return {}
+    return {name: members[name] for name in names & members.keys()}

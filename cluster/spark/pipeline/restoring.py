@@ -21,6 +21,7 @@ from cluster.helpers.timestamps import UNSET_GPS_S
 from cluster.payloads.reading_time import STAMPS
 from cluster.readings.reading import ReadingColumns
 from cluster.spark.attributes import any_of, literal
+from cluster.spark.numerals import PRINTED_DOUBLE
 from cluster.spark.pipeline.columns import DERIVED, RESCUED, TIME, Columns, Layout
 from cluster.spark.pipeline.derived import FAILED, FAILED_PREFIX, identifier
 from cluster.spark.pipeline.state import State
@@ -30,7 +31,7 @@ from cluster.spark.times import event_time
 _SQL_TYPE_OF_MAP = {"numbers": "double", "integers": "decimal(20,0)", "flags": "boolean", "strings": "string"}
 _MAP_OF_COLUMN_TYPE = {"double": "numbers", "long": "integers", "boolean": "flags", "string": "strings"}
 _SPELLINGS = {
-    "numbers": r"\A(-?(0|[1-9]\d{0,6})\.(0|\d{0,19}[1-9])(E-?\d{1,3})?|-?Infinity|NaN)\z",
+    "numbers": rf"\A({PRINTED_DOUBLE}|-?Infinity|NaN)\z",
     "integers": r"\A(0|-?[1-9]\d{0,19})\z",
     "flags": r"\A(true|false)\z",
 }
