@@ -429,6 +429,13 @@ def test_the_oldest_windows_keep_their_steps_from_expired_ones_until_those_are_c
     assert [one[INCREASE] for one in meters.found()] == [0, 1, 1]
 
 
+def test_a_large_batch_writes_its_daily_windows_once(tmp_path, monkeypatch):
+    monkeypatch.setattr(scanning, "PART_VALUES", 24)
+    meters = Meters(tmp_path, "1d")
+    meters.load(*((f"m{one}", hour * HOUR, hour) for one in range(50) for hour in range(1, 25)))
+    assert len(list(tmp_path.glob("air_1d/data-*/*"))) == len(meters.target.files())
+
+
 def test_a_new_quantity_reads_none_of_the_old_windows(tmp_path, monkeypatch):
     meters = Meters(tmp_path)
     meters.load(*(("a", hour * HOUR + 5, hour) for hour in range(100)))

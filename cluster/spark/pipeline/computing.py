@@ -8,11 +8,12 @@ Aggregates can outlive their rows. Windows before the *border* may have lost row
 replaces their values.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import numpy as np
 
+from cluster.spark.pipeline import files
 from cluster.spark.pipeline.arrays import Integers, is_in, run_lengths, run_starts
 from cluster.spark.pipeline.columns import START
 from cluster.spark.pipeline.draft import Draft, Target
@@ -100,20 +101,24 @@ class Computation:
     def _add_new_rows(self) -> _Late:
         """Add the readings of the new batches to their windows. Return the windows for which that is impossible."""
         job, late = self._job, _Late()
-        new_slices = self._scanner.scan([job.kept_from, END_US], self._keys, after=job.batch)
-        for readings in (part for one in new_slices for part in one.parts):
-            added = summarise(readings)
-            stored = self._draft.find(added)
-            expired = stored.where(stored[START] < job.border)
-            if len(expired):
-                added = summarise(self._without_repeats(readings, expired))
-                stored, expired = stored.where(stored.among(added)), expired.where(expired.among(added))
-            intact = stored.without(expired)
-            is_late = added.aligned(intact)["_first_time"] <= intact["_last_time"]
-            late.add(intact.where(is_late))
-            in_order = joined(intact.where(~is_late), added.without(intact.where(is_late)).without(expired))
-            self._draft.put(union(in_order, absorbed(expired, added.aligned(expired))))
+        for parts, _ in self._scanner.scan([job.kept_from, END_US], self._keys, after=job.batch):
+            for windows in _gathered(self._extended(readings, late) for readings in parts):
+                self._draft.put(windows)
         return late
+
+    def _extended(self, readings: Readings, late: _Late) -> Windows:
+        """Return the windows of new readings, joined to the stored ones. Leave the others to `late`."""
+        added = summarise(readings)
+        stored = self._draft.find(added)
+        expired = stored.where(stored[START] < self._job.border)
+        if len(expired):
+            added = summarise(self._without_repeats(readings, expired))
+            stored, expired = stored.where(stored.among(added)), expired.where(expired.among(added))
+        intact = stored.without(expired)
+        is_late = added.aligned(intact)["_first_time"] <= intact["_last_time"]
+        late.add(intact.where(is_late))
+        in_order = joined(intact.where(~is_late), added.without(intact.where(is_late)).without(expired))
+        return union(in_order, absorbed(expired, added.aligned(expired)))
 
     def _without_repeats(self, readings: Readings, expired: Windows) -> Readings:
         """Drop the readings that windows without rows have counted already.
@@ -184,13 +189,28 @@ class Computation:
         for parts, end in self._scanner.scan(spans, keys, upto=upto):
             complete_until = end if end == spans[-1] else self._job.grid.floor(end)
             held = []
-            for added in map(summarise, parts):
+            for added in _gathered(map(summarise, parts)):
                 continues = unfinished.among(added)
                 windows, unfinished = joined(unfinished.where(continues), added), unfinished.where(~continues)
                 held.append(windows.where(windows[START] >= complete_until))
                 yield windows.where(windows[START] < complete_until), None
             yield unfinished.where(unfinished[START] < complete_until), complete_until
             unfinished = union(unfinished.where(unfinished[START] >= complete_until), *held)
+
+
+def _gathered(parts: Iterable[Windows]) -> Iterator[Windows]:
+    """Combine the parts of a slice until they fill a file.
+
+    A part with long windows has few of them. Storing each part by itself would rewrite the same files again and again.
+    """
+    waiting: list[Windows] = []
+    for part in parts:
+        waiting.append(part)
+        if sum(map(len, waiting)) >= files.AGGREGATE_FILE_ROWS:
+            yield union(*waiting)
+            waiting = []
+    if waiting:
+        yield union(*waiting)
 
 
 class _Late:

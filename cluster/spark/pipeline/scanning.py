@@ -217,8 +217,8 @@ class Scanner:
 def _cuts(keys: Integers, starts: Integers, part_rows: int) -> Integers:
     """Return the first of the sorted rows in each part.
 
-    Only a key with more rows than a part is divided, between two windows. The next part must then read the windows that
-    this one has written, as their neighbours.
+    Only a key with more rows than a part is divided, between two windows. The next part may then have to read the
+    windows that this one has written, as their neighbours.
     """
     is_new_key = run_starts(keys)
     key_rows = run_lengths(np.flatnonzero(is_new_key), len(keys))
