@@ -146,17 +146,24 @@ class Draft:
 
         Returns the stored windows, the chain that results from the change, and which of its windows are affected.
         """
-        starts, wanted = np.unique(search.touched[START]), self._files_with(search.touched)
-        unread = deque(sorted(set(self.files) - set(wanted), key=lambda one: _distance(one, starts)))
+        starts, overlapping = np.unique(search.touched[START]), self._files_with(search.touched)
+        wanted = [one for one in overlapping if self._has_any(one, search.hashes)]
+        distances = {one: _distance(one, starts) for one in set(self.files) - set(overlapping)}
+        unread = deque(sorted(distances, key=distances.__getitem__))
         stored, rows_read = NONE, 0
+
+        def fits(file: DataFile) -> bool:
+            """A pass reads the nearest files, or as much as all before it, so that a long search takes few passes."""
+            is_nearest = not wanted or distances[file] == distances[wanted[0]]
+            return is_nearest or files.rows_in([*wanted, file]) <= rows_read
+
         while True:
             stored = union(stored, *(self._load(one, search) for one in wanted))
             chain = union(windows, stored.without(gone))
             needed = reach(chain, search.touched)
-            # Each pass reads about as much as all before it, so that a long search takes few passes.
             rows_read += files.rows_in(wanted)
             wanted = []
-            while unread and (not wanted or files.rows_in([*wanted, unread[0]]) <= rows_read):
+            while unread and fits(unread[0]):
                 # A file that is not needed now is never needed, because further windows only narrow the ranges.
                 if self._may_have(file := unread.popleft(), needed, search):
                     wanted.append(file)

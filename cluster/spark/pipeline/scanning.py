@@ -27,7 +27,8 @@ from cluster.spark.pipeline.series import Keys, Series
 from cluster.spark.pipeline.state import State
 from cluster.spark.pipeline.windows import Readings
 
-SLICE_CELLS = 16_000_000  # the rows times columns that are in memory at once
+SLICE_CELLS = 24_000_000
+"""The rows times columns that are in memory at once. A batch of a narrow table fits, and so is stored in one pass."""
 PART_VALUES = 250_000  # about how many values of attributes a part of a slice has
 SAMPLED_FILES = 16
 _KEY = " key"  # a temporary column, whose name no table's column can have
