@@ -30,15 +30,27 @@ STARTS = {
     "1d": "date_trunc('day', moment)",
 }
 AGGREGATES = """
+WITH neighbours AS (
+    SELECT *, lag(value, 2) OVER series AS z, lag(value) OVER series AS a, value AS b, lead(value) OVER series AS c,
+        lead(value, 2) OVER series AS d
+    FROM ledger WHERE quantity NOT IN ('lat', 'lon') WINDOW series AS (PARTITION BY key, quantity ORDER BY taken_s)
+), marked AS (
+    SELECT *, coalesce(if(
+        a IS NULL,
+        (c < b OR c > 1.1::DOUBLE * b) AND d > c AND least(abs(c - b), c) > 1000 * (d - c),
+        a > 0 AND c >= a AND abs(b - a) > 10 * greatest(c - a, abs(a - coalesce(z, a)))
+    ), false) AS is_stray FROM neighbours
+), steps AS (
+    SELECT *, to_timestamp(taken_s) - INTERVAL 1 MICROSECOND AS moment,
+        lag(if(is_stray, NULL, value) IGNORE NULLS) OVER (PARTITION BY key, quantity ORDER BY taken_s) AS previous
+    FROM marked
+)
 SELECT key, quantity, epoch_us({start}) AS start, count(*) AS readings, avg(value) AS mean, min(value) AS min,
     max(value) AS max, sum(value) AS sum, arg_min(value, taken_s) AS first, arg_max(value, taken_s) AS last,
-    sum(CASE WHEN previous IS NULL THEN 0 WHEN value < 0.9::DOUBLE * previous THEN value ELSE value - previous END)
-    AS increase
-FROM (
-    SELECT *, to_timestamp(taken_s) - INTERVAL 1 MICROSECOND AS moment,
-        lag(value) OVER (PARTITION BY key, quantity ORDER BY taken_s) AS previous
-    FROM ledger WHERE quantity NOT IN ('lat', 'lon')
-) GROUP BY ALL ORDER BY ALL"""
+    sum(CASE
+        WHEN previous IS NULL OR is_stray THEN 0 WHEN value < 0.9::DOUBLE * previous THEN value ELSE value - previous
+    END) AS increase
+FROM steps GROUP BY ALL ORDER BY ALL"""
 UNLISTED = {"switch:0.id", "params.switch:0.id"}
 """The numbers in the payloads that the ledger does not list as measurements."""
 
