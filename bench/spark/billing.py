@@ -62,7 +62,7 @@ def erasing(lake: Lake, fleet: int, devices: int) -> dict[str, float]:
 
 
 def importing(folder: Path, rows: int, fleet: int) -> dict[str, float]:
-    """Measure the reading and the loading of a file under the conditions of `loading`."""
+    """Measure the CPU time of an import from Parquet and from CSV, in a pipeline that has already started Spark."""
     steps, numbers = np.divmod(np.arange(SMALL_ROWS, rows), fleet)
     readings = meters.readings(numbers, steps)
     times = readings["time"].cast(pa.timestamp("s", "UTC"))

@@ -68,7 +68,7 @@ class Lake:
                     os.killpg(self.pid, signal.SIGKILL)
 
     def begin(self, request: str = "") -> None:
-        """Let the pipeline catch up, after a request such as `rebuild` (see `rounds.py`)."""
+        """Make the pipeline load all waiting rows. `request` can first ask for `rebuild` or `import PATH`."""
         assert self._process is not None
         print(request, file=self._process.stdin, flush=True)
 

@@ -72,7 +72,7 @@ def _last_three(context: Values) -> Values:
 def _is_held(context: Values) -> bool:
     earlier, before, newest = _last_three(context)
     if len(context) == 2 and before <= 0:
-        return newest > SUDDEN_RISE  # most counters that start at 0 do so in earnest, with steps of about 1
+        return newest > SUDDEN_RISE  # a small rise from 0 is normal for a new counter
     if not is_stray(earlier, before, newest, before):  # not even if the counter returns to `before`
         return False
     is_sudden = len(context) > 2 and newest - before > SUDDEN_RISE * _usual_step(context[:-1])

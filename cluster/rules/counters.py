@@ -19,7 +19,7 @@ STRAY_FACTOR = 10
 FIRST_STRAY_FACTOR = 1000
 """The same for a counter's first value. It has neighbours on one side only, so the evidence must be stronger."""
 LARGE_RISE = 1.1
-"""A step is *odd* if the counter falls, or rises beyond this multiple of its value."""
+"""A counter's step is called *odd* if the value falls, or grows to more than this multiple of the previous one."""
 
 
 def counter_step(before: Any, after: Any) -> Any:

@@ -347,7 +347,7 @@ class Endpoints(msgspec.Struct, array_like=True, tag=7, gc=False):
         if not isinstance(self.first, int | float) or not isinstance(self.last, int | float):
             return CounterPart()
         is_single = self.first_us == self.last_us and self.first == self.last and not self.increase
-        # The last value is repeated, because a context of one value is that of a counter's start.
+        # The last value is given twice. Otherwise `next_step` would take it for the counter's first value.
         return CounterPart((self.first,), () if is_single else (self.last, self.last), self.increase)
 
     def add(self, function: str, value: Any, at_us: int) -> None:

@@ -1,4 +1,4 @@
-"""Reads the attributes that name a device from a table's rows, so that Python names each device only once."""
+"""Groups a table's rows by the attributes that identify a device, so that each name is computed only once."""
 
 import re
 from collections.abc import Collection, Mapping
@@ -38,7 +38,7 @@ def distinct_attributes(
 
 
 def _restored(text: str) -> str | float | bool:
-    """Guess what a rescued text was. A boolean names no device, and 28.0 names "28"."""
+    """Convert a text from the column `_rescued` back to a boolean or a float, if Spark would print one that way."""
     if text in ("true", "false"):
         return text == "true"
     return float(text) if re.fullmatch(PRINTED_DOUBLE, text) else text

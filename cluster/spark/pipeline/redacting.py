@@ -28,7 +28,7 @@ _NEVER = np.iinfo(np.int64).min  # the time until which the rows of other device
 
 
 class Found(NamedTuple):
-    """Some rows of a file that belong to a device of the requests."""
+    """A count of rows in one file that belong to a device that an erasure request names."""
 
     names: list[str]
     """The device's name by each of the keys of `ErasedDevices.untils_us`."""
@@ -54,7 +54,7 @@ class Redactor(NamedTuple):
     has_json: bool  # whether the attributes are in one column, as those of rejected rows are
     erased: ErasedDevices
     own: ErasedDevices
-    """The requests that name their devices as the aggregates do."""
+    """The erasure requests that identify devices by the table's key, and so also by the key of its aggregates."""
     has_fallback: bool
     only_searches: bool = False
 
@@ -89,7 +89,7 @@ class Redactor(NamedTuple):
         return {*FALLBACKS, FORWARDED_PUBLISHER}.union(*self.erased.untils_us)
 
     def _conformed(self, batch: pa.RecordBatch) -> pa.Table:
-        """Return rows with the table's names and types. Other programs use others, and may omit the pipeline's own."""
+        """Cast a batch to the table's schema. Another program's file may differ in case or type, or lack columns."""
         stored = {name.lower(): batch[name] for name in batch.schema.names}
         for name in (TIME, _ACCEPTED, BATCH):
             stored.setdefault(name, pa.nulls(len(batch)))
@@ -97,7 +97,7 @@ class Redactor(NamedTuple):
         return pa.table({one.name: stored[one.name.lower()].cast(one.type, safe=False) for one in fields})
 
     def _search(self, rows: pa.Table, sources: Sources) -> tuple[Flags, list[Found]]:
-        """Mark the erased rows, and count those of each device of the requests."""
+        """Return which rows must be erased, and the row counts of each device that an erasure request names."""
         devices, device_of_row = self._devices(rows, sources)
         names = [self._names(one) for one in devices]
         untils_us = np.array([self._until_us(one) for one in names], np.int64)[device_of_row]
@@ -117,7 +117,7 @@ class Redactor(NamedTuple):
         return is_erased, [one for one in found if one.rows]
 
     def _devices(self, rows: pa.Table, sources: Sources) -> tuple[list[dict[str, Any]], Integers]:
-        """Return the distinct attributes that name a device, with the publisher, and each row's index in that list."""
+        """Return the distinct combinations of identifying attributes and publisher, and each row's index in them."""
         if not self.has_json:
             return distinct_attributes(rows, {_PUBLISHER, *self._naming_attributes()}, sources)
         combinations, indexes = distinct(rows, [name for name in sources if name in rows.column_names])
@@ -140,7 +140,7 @@ class Redactor(NamedTuple):
         return _NEVER
 
     def _kept_rows(self, parquet: pq.ParquetFile, is_kept: Flags) -> Iterator[pa.Table]:
-        """Yield the rows by row group, so that readers can skip as much of the new file as of the old one."""
+        """Yield the remaining rows without merging row groups, so that queries can still skip groups by statistics."""
         first = 0
         for group in range(parquet.num_row_groups):
             for batch in parquet.iter_batches(WHOLE_ROWS, [group], use_threads=False):
