@@ -1,5 +1,6 @@
 """The `analyse` jobs count the values and rows that they leave out."""
 
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -11,14 +12,31 @@ from cluster.spark.jobs.options import JobOptions, folder_of
 from tests.support.output.rows import append, expire, make_row, readings
 
 
-def test_series_counts_values_of_another_type(spark: SparkSession, tmp_path: Path) -> None:
+def test_series_counts_what_it_leaves_out(spark: SparkSession, tmp_path: Path) -> None:
     sent = [{"station": "a", "unit": "C", "temp": one} for one in (20, 21.5, "90.0", "n/a", 22, None)]
-    append(tmp_path / "log", 0, [make_row(0, one) for one in [*sent, {"quantity": "temp", "temp": True}]])
+    timed = [{"station": "b", "time": 1_000_000_000, "temp": one} for one in (5, 7, "n/a")]
+    others = [{"quantity": "temp", "temp": True}, {"station": "a", "time": "soon"}]
+    append(tmp_path / "log", 0, [make_row(0, one) for one in [*sent, *timed, *others]])
     log = running.Input(path=str(tmp_path / "log")).read(spark, series.COLUMNS)
     for _ in range(2):  # the second run must recognise the first one's files
-        tables.write(tables.FinishedTable(series.VALUES, series.value_counts(log, JobOptions().columns)), tmp_path)
-    (warning,) = series.left_out(tmp_path)
-    assert warning.startswith("2 of 6 values of `temp` are not numbers")
+        warnings = []
+        running.run_batch("series", log, JobOptions(), tmp_path / "to", warnings.append)
+        unread, unnamed, no_numbers = warnings
+        assert unread.startswith("1 of 11 publications have a `time` that is not a valid time")
+        assert unnamed.startswith("1 of 11 publications have no `station`")
+        assert no_numbers.startswith("3 of 9 values of `temp` are not numbers")
+
+    # A number replaces the one with the same time, and text does not.
+    hours = tables.read(tmp_path / "to", series.HOURS).to_pylist()
+    assert [(one["mean"], one["readings"]) for one in hours if one["station"] == "b"] == [(7.0, 1)]
+
+
+def test_series_of_no_rows_has_no_warnings(spark: SparkSession, tmp_path: Path) -> None:
+    append(tmp_path / "log", 0, readings(0, 3))
+    log = running.Input(path=str(tmp_path / "log")).read(spark, series.COLUMNS, until=datetime(2000, 1, 1, tzinfo=UTC))
+    warnings = []
+    running.run_batch("series", log, JobOptions(), tmp_path / "to", warnings.append)
+    assert warnings == []
 
 
 def test_a_uri_is_not_taken_for_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,14 +5,14 @@ Readings are assigned to hours and days by the column `moment`. If timestamps ma
 """
 
 import msgspec
-from pyspark.sql import Column, DataFrame
+from pyspark.sql import Column, DataFrame, Observation
 from pyspark.sql import functions as F
 
 from cluster.readings.reading import ReadingColumns
 from cluster.spark.attributes import has
 from cluster.spark.places import position
 from cluster.spark.readings import COLUMNS as READING_COLUMNS
-from cluster.spark.readings import measured, publications, readings_by
+from cluster.spark.readings import counts, measured, publications, readings_by, values
 from cluster.spark.times import OWN, is_ahead
 
 COLUMNS = (*READING_COLUMNS, "time_published")
@@ -76,6 +76,15 @@ def station_readings(log: DataFrame, columns: ReadingColumns, **more: Column) ->
     """
     lat, lon = position(columns.latitude, columns.longitude)
     return _for_jobs(readings_by(log, columns, {"lat": lat, "lon": lon, **more}), columns)
+
+
+def station_values(log: DataFrame, columns: ReadingColumns, times: Observation) -> DataFrame:
+    """Like `station_readings` for a batch, without a position, but with all values. `counts` is true for the readings.
+
+    The first query of the result also gives `times` the fields of `Times`.
+    """
+    counted = publications(log, columns).observe(times, *times_counted(columns))
+    return _for_jobs(values(counted, columns, {}).withColumn("counts", counts("device")), columns)
 
 
 def followed(log: DataFrame, columns: ReadingColumns) -> DataFrame:

@@ -24,7 +24,7 @@ from cluster.spark import frames, offsets
 from cluster.spark.jobs import delay, exceedances, interest, series, tables, topk
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import TIMES, Times, count_times
-from cluster.spark.jobs.tables import Stream
+from cluster.spark.jobs.tables import FinishedTable, Stream
 from cluster.spark.segments import replanning
 from cluster.spark.session import is_connect
 from cluster.spark.storage import spark_path
@@ -115,12 +115,15 @@ def run_batch(name: str, log: DataFrame, options: JobOptions, folder: Path, say:
 
     `say` is called with each warning about unusable times and values. Raises SparkError or pyspark's errors.
     """
-    written = [tables.write(result, folder) for result in JOBS[name].batch(log, options)]
+    results: list[FinishedTable] = JOBS[name].batch(log, options)
+    written = [tables.write(result, folder) for result in results]
     if name == "interest" and interest.write_summary(folder, options) is not None:
         written.append(folder / interest.SUMMARY)
     log.sparkSession.catalog.clearCache()
     if say is not None and name in BY_TIME:
-        for words in count_times(log, options.columns).words(options.columns):
+        observed = results[0].times
+        times = count_times(log, options.columns) if observed is None else Times(**observed.get)
+        for words in times.words(options.columns):
             say(words)
     if say is not None and name == "series":
         for words in series.left_out(folder):

@@ -9,17 +9,15 @@ vanish unnoticed.
 
 from pathlib import Path
 
-from pyspark.sql import Column, DataFrame
+from pyspark.sql import Column, DataFrame, Observation
 from pyspark.sql import functions as F
 
-from cluster.readings.reading import ReadingColumns
 from cluster.spark.jobs import tables
 from cluster.spark.jobs.averages import hours_of
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import COLUMNS as COLUMNS
-from cluster.spark.jobs.readings import station_readings
+from cluster.spark.jobs.readings import station_values
 from cluster.spark.jobs.tables import FinishedTable, Table
-from cluster.spark.readings import publications, values
 
 HOUR_S = 3_600
 _MEASURES = ("mean", "max", "p95", "readings")
@@ -44,9 +42,9 @@ def daily(found: DataFrame, interval_s: float, timezone: str = "UTC") -> DataFra
     return days.select("station", "quantity", day, *_MEASURES, _coverage(length_s, interval_s))
 
 
-def value_counts(log: DataFrame, columns: ReadingColumns) -> DataFrame:
+def value_counts(values: DataFrame) -> DataFrame:
     """Return attribute, numbers, others: how often each possible quantity was a number, and other text or a boolean."""
-    by_name = values(publications(log, columns), columns, {}).groupBy(F.col("quantity").alias("attribute"))
+    by_name = values.groupBy(F.col("quantity").alias("attribute"))
     return by_name.agg(F.count("value").alias("numbers"), F.count_if(F.isnull("value")).alias("others"))
 
 
@@ -62,11 +60,15 @@ def left_out(folder: Path) -> list[str]:
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    found = station_readings(log, options.columns).select("station", "quantity", "value", "moment", "local").cache()
+    # Reading the log costs more than any of the tables, so all of them and the warnings come from one pass.
+    times = Observation()
+    values = station_values(log, options.columns, times)
+    values = values.select("station", "quantity", "value", "moment", "local", "counts").cache()
+    found = values.where("counts")
     return [
-        FinishedTable(HOURS, hourly(found, options.interval_s)),
+        FinishedTable(HOURS, hourly(found, options.interval_s), times),
         FinishedTable(DAYS, daily(found, options.interval_s, options.columns.timezone)),
-        FinishedTable(VALUES, value_counts(log, options.columns)),
+        FinishedTable(VALUES, value_counts(values)),
     ]
 
 

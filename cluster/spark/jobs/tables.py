@@ -19,7 +19,7 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
-from pyspark.sql import DataFrame
+from pyspark.sql import DataFrame, Observation
 from pyspark.sql import functions as F
 
 from cluster.errors import SparkError
@@ -51,6 +51,8 @@ class FinishedTable:
 
     table: Table
     frame: DataFrame
+    times: Observation | None = None
+    """Has the fields of `readings.Times` once the frame is computed, if the job counts them on the way."""
 
 
 @dataclass(frozen=True, slots=True)
