@@ -44,14 +44,16 @@ CLIENTS_MIN, BUSY_MIN = 100, 0.5
 QUIET = 0.25  # below this utilisation, a connection point has nothing to gain from giving load away
 RUN_INTERVAL_MS, WATCH_INTERVAL_MS = 2000, 5000
 """The duration of a measurement during a run, and its minimum duration between runs."""
+INTERVAL_MAX_MS = 30_000
+"""A measurement that spans the growth of a saturated cluster is used only if it is shorter than this."""
 CONFIRM_MS, CERTAIN = 8000, 6
 """A run measures again for this long, unless the imbalance is CERTAIN times the noise. Real traffic comes in bursts."""
 OVERLOADED_MEASUREMENTS = 3
 """The number of successive measurements in which a connection point must be overloaded to start a run."""
 RECONNECT_MS = 8000
 """The time for disconnected clients to return, and for their sessions to follow them, before the next measurement."""
-ANNOUNCE_MS = 1500
-"""The time for a load balancer to notice which machines expect clients (`actors/broker/listener/readiness.py`)."""
+ANNOUNCE_MS = 750
+"""The time for HAProxy, which asks every 500 ms, to notice which machines expect clients (`listener/readiness.py`)."""
 SATURATED = 0.8  # the utilisation above which a connection point slows its clients
 BACKLOGGED = 0.95  # the utilisation above which a backlog would grow during a second measurement
 LEVEL_GAP = 0.05  # a plan is complete when all loads differ by at most this fraction of the mean
@@ -217,6 +219,8 @@ class Rebalancing:
         self._progress_ms = 0  # when a measurement last began, or a client last moved
 
         self._measured: dict[int, LoadMeasured] = {}
+        self._sampled_ms: int | None = None
+        """When the connection points last sampled their clients' traffic, or None if clients have moved since."""
         self._interval_reports: dict[Peer, Report | None] = {}
         """The metric reports at the start of the measured interval."""
         self._chosen: dict[int, ClientsChosen] = {}  # each donor's latest reply in this round
@@ -272,18 +276,27 @@ class Rebalancing:
         if not self._may_move():
             self._abandon_round()
             return
-        slots = tuple(shared.current_view.connection_points)
-        if slots != self._slots:
-            former, self._slots, self._measured = self._slots, slots, {}
-            self._rounds = self._failures = self._no_run_until_ms = self._no_crossing_until_ms = 0
-            self._was_uneven = False
-            self._abandon_round()
-            if former and set(slots) - set(former) and self._may_start_run():
-                self._is_running = self._is_lopsided = True
+        if (slots := tuple(shared.current_view.connection_points)) != self._slots:
+            self._resized(slots)
         if (self._awaited or self._chosen) and shared.now_ms - self._progress_ms > STUCK_MS:
             self._fail_run(f"no client has moved for {STUCK_MS // 1000} s")
         elif not self._awaited and shared.now_ms >= self._next_step_ms:
             self._next_step()
+
+    def _resized(self, slots: tuple[int, ...]) -> None:
+        """Forget the former connection points, and start a run if there are new ones."""
+        former, self._slots, self._measured = set(self._slots), slots, {}
+        sampled_ms, self._sampled_ms = self._sampled_ms, None
+        self._rounds = self._failures = self._no_run_until_ms = self._no_crossing_until_ms = 0
+        self._was_uneven = False
+        self._abandon_round()
+        if not former or former.issuperset(slots) or not self._may_start_run():
+            return
+        self._is_running = self._is_lopsided = True
+        # The backlog would grow during a new interval. The one that began before the growth serves as well.
+        elapsed_ms = INTERVAL_MAX_MS if sampled_ms is None else self._shared.now_ms - sampled_ms
+        if self._demand.is_saturated and elapsed_ms < INTERVAL_MAX_MS and former.issubset(slots):
+            self._schedule(max(RUN_INTERVAL_MS - elapsed_ms, 0), self._measure)
 
     def _may_move(self) -> bool:
         return self._operations.is_settled and not any(map(self._shared.lost, self._shared.records.values()))
@@ -321,7 +334,7 @@ class Rebalancing:
 
     def _measure(self, step: Callable[[], None] | None = None) -> None:
         self._schedule(0, step or self._plan)
-        self._progress_ms = self._shared.now_ms
+        self._progress_ms = self._sampled_ms = self._shared.now_ms
         for slot in self._slots:
             self._ask(slot, MeasureLoad(self._request_id))
 
@@ -466,7 +479,7 @@ class Rebalancing:
             else:
                 self._fail_run(reason)
             return
-        self._rounds += 1
+        self._rounds, self._sampled_ms = self._rounds + 1, None
         # Record the planned change for `_was_undone`: by machine if clients change machines, and otherwise by slot.
         net = {slots: change for slots in self._machines() if (change := sum(changes[slot] for slot in slots))}
         net = net or {(slot,): change for slot, change in changes.items() if change}
@@ -475,8 +488,10 @@ class Rebalancing:
 
     def _why_not_disconnect(self) -> str:
         """Return why the imbalance does not justify reconnects, which delay messages for seconds, or ""."""
-        busy = self._utilisations()
-        if self._demand.saturation == DRAINING and min(busy.values()) >= max(QUIET, fmean(busy.values()) / 2):
+        busy, loads = self._utilisations(), [one.load for one in self._measured.values()]
+        # A new worker may have been busy with its start, so its clients must cause some load too.
+        is_spread = min(busy.values()) >= max(QUIET, fmean(busy.values()) / 2) and min(loads) >= QUIET * fmean(loads)
+        if self._demand.saturation == DRAINING and is_spread:
             # The publishers' load shows where backlog is left, and not the lasting load. But all of them feed the
             # subscribers, and wait for the slowest.
             is_lasting = any(has_spare_subscribers(self._measured, donor) for donor in self._chosen)

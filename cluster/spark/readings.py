@@ -175,10 +175,10 @@ def _value(types: Mapping[str, str]) -> Column:
 
 def latest(found: DataFrame, device: str = "device") -> DataFrame:
     """Remove from a batch the readings that a later one with the same identity replaces. `device` names a column."""
-    return found.withColumn("_counts", counts(device)).where("_counts").drop("_counts")
+    return found.withColumn("_is_latest", is_latest_reading(device)).where("_is_latest").drop("_is_latest")
 
 
-def counts(device: str) -> Column:
+def is_latest_reading(device: str) -> Column:
     """Return whether a row of `values` is a reading that no later one replaces. `device` names a column."""
     is_number = F.col("value").isNotNull()
     # A window for each identity would be slower. This partitioning also spares later queries by series a shuffle.
@@ -194,10 +194,10 @@ def latest_values(groups: GroupedData) -> DataFrame:
     """
     ordered = F.sort_array(F.collect_list(F.struct("time", "has_identity", *ORDER, "value")))
 
-    def is_latest(one: Column, place: Column) -> Column:
+    def counts(one: Column, place: Column) -> Column:
         return ~(one["has_identity"] & F.get("values", place + 1)["time"].eqNullSafe(one["time"]))
 
-    return groups.agg(ordered.alias("values")).withColumn("values", F.filter("values", is_latest)["value"])
+    return groups.agg(ordered.alias("values")).withColumn("values", F.filter("values", counts)["value"])
 
 
 def _latest_within(found: DataFrame, watermark_s: float) -> DataFrame:

@@ -1,6 +1,5 @@
 """The `analyse` jobs count the values and rows that they leave out."""
 
-from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -31,12 +30,14 @@ def test_series_counts_what_it_leaves_out(spark: SparkSession, tmp_path: Path) -
     assert [(one["mean"], one["readings"]) for one in hours if one["station"] == "b"] == [(7.0, 1)]
 
 
-def test_series_of_no_rows_has_no_warnings(spark: SparkSession, tmp_path: Path) -> None:
-    append(tmp_path / "log", 0, readings(0, 3))
-    log = running.Input(path=str(tmp_path / "log")).read(spark, series.COLUMNS, until=datetime(2000, 1, 1, tzinfo=UTC))
+@pytest.mark.slow
+def test_series_without_any_number_still_warns_of_times(spark: SparkSession, tmp_path: Path) -> None:
+    append(tmp_path / "log", 0, [make_row(0, {"station": "a", "time": "soon", "door": "open"})])
+    log = running.Input(path=str(tmp_path / "log")).read(spark, series.COLUMNS)
     warnings = []
     running.run_batch("series", log, JobOptions(), tmp_path / "to", warnings.append)
-    assert warnings == []
+    (unread,) = warnings
+    assert unread.startswith("1 of 1 publications have a `time` that is not a valid time")
 
 
 def test_a_uri_is_not_taken_for_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

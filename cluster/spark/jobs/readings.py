@@ -12,7 +12,7 @@ from cluster.readings.reading import ReadingColumns
 from cluster.spark.attributes import has
 from cluster.spark.places import position
 from cluster.spark.readings import COLUMNS as READING_COLUMNS
-from cluster.spark.readings import counts, measured, publications, readings_by, values
+from cluster.spark.readings import is_latest_reading, measured, publications, readings_by, values
 from cluster.spark.times import OWN, is_ahead
 
 COLUMNS = (*READING_COLUMNS, "time_published")
@@ -79,12 +79,12 @@ def station_readings(log: DataFrame, columns: ReadingColumns, **more: Column) ->
 
 
 def station_values(log: DataFrame, columns: ReadingColumns, times: Observation) -> DataFrame:
-    """Like `station_readings` for a batch, without a position, but with all values. `counts` is true for the readings.
+    """Like `station_readings` for a batch and without a position, but also return the values that do not count.
 
-    The first query of the result also gives `times` the fields of `Times`.
+    The column `is_reading` is false for those. The first query of the result gives `times` the fields of `Times`.
     """
     counted = publications(log, columns).observe(times, *times_counted(columns))
-    return _for_jobs(values(counted, columns, {}).withColumn("counts", counts("device")), columns)
+    return _for_jobs(values(counted, columns, {}).withColumn("is_reading", is_latest_reading("device")), columns)
 
 
 def followed(log: DataFrame, columns: ReadingColumns) -> DataFrame:

@@ -121,8 +121,9 @@ def run_batch(name: str, log: DataFrame, options: JobOptions, folder: Path, say:
         written.append(folder / interest.SUMMARY)
     log.sparkSession.catalog.clearCache()
     if say is not None and name in BY_TIME:
-        observed = results[0].times
-        times = count_times(log, options.columns) if observed is None else Times(**observed.get)
+        # Spark reports no observation for a query that turns out to be empty.
+        observed = next((one.times.get for one in results if one.times is not None), None)
+        times = Times(**observed) if observed else count_times(log, options.columns)
         for words in times.words(options.columns):
             say(words)
     if say is not None and name == "series":

@@ -63,8 +63,8 @@ def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
     # Reading the log costs more than any of the tables, so all of them and the warnings come from one pass.
     times = Observation()
     values = station_values(log, options.columns, times)
-    values = values.select("station", "quantity", "value", "moment", "local", "counts").cache()
-    found = values.where("counts")
+    values = values.select("station", "quantity", "value", "moment", "local", "is_reading").cache()
+    found = values.where("is_reading")
     return [
         FinishedTable(HOURS, hourly(found, options.interval_s), times),
         FinishedTable(DAYS, daily(found, options.interval_s, options.columns.timezone)),

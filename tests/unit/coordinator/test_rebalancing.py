@@ -200,6 +200,19 @@ def test_a_saturated_donor_is_relieved_until_the_demand_is_even():
     assert len(model.moved) == moved
 
 
+def test_a_saturated_cluster_is_not_measured_anew_after_growth(monkeypatch):
+    model = Model(1, capacity=1000)
+    model.add(120, 25, disruption=RESUMES)
+    model.run(8)
+    keep_draining(model, monkeypatch)
+    model.machine._demand.is_saturated = True
+    # The new connection points are busy with their start, which is no sign that they have their share.
+    monkeypatch.setattr(model.machine._demand, "load_since", lambda *_: 1.0)
+    model.command("scale", connection_points=4)
+    model.run(rebalancing.RUN_INTERVAL_MS / 1000 + 0.5)
+    assert model.counts() == [30, 30, 30, 30]
+
+
 def test_the_tenth_connection_point_is_filled_too():
     model = Model(10)
     for slot in range(9):
@@ -685,11 +698,14 @@ def test_a_client_that_is_moving_counts_only_at_its_donor():
     assert [one["clients"] for one in model.rebalance()["connection_points"]] == [4, 4]
 
 
-def draining(monkeypatch):
-    """Return a model of four busy workers that have just been added, and drain a backlog."""
-    model = Model(4, capacity=1000)
+def keep_draining(model, monkeypatch):
     monkeypatch.setattr(model.machine._demand, "tick", lambda: None)
     model.machine._demand.saturation = DRAINING
+
+
+def draining(monkeypatch):
+    """Return a model of four busy workers that have just been added, and drain a backlog."""
+    keep_draining(model := Model(4, capacity=1000), monkeypatch)
     return model
 
 
