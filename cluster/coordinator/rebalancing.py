@@ -19,6 +19,7 @@ clients, and a load balancer decides where they return, so a machine is levelled
 import contextlib
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
+from functools import partial
 from statistics import fmean
 from typing import Any
 
@@ -44,8 +45,8 @@ CLIENTS_MIN, BUSY_MIN = 100, 0.5
 QUIET = 0.25  # below this utilisation, a connection point has nothing to gain from giving load away
 RUN_INTERVAL_MS, WATCH_INTERVAL_MS = 2000, 5000
 """The duration of a measurement during a run, and its minimum duration between runs."""
-INTERVAL_MAX_MS = 30_000
-"""A measurement that spans the growth of a saturated cluster is used only if it is shorter than this."""
+INTERVAL_MAX_MS, NEW_CLIENTS_MAX = 30_000, 0.1
+"""A measurement that spans growth is used only up to this duration, and up to this fraction of additional clients."""
 CONFIRM_MS, CERTAIN = 8000, 6
 """A run measures again for this long, unless the imbalance is CERTAIN times the noise. Real traffic comes in bursts."""
 OVERLOADED_MEASUREMENTS = 3
@@ -285,6 +286,7 @@ class Rebalancing:
 
     def _resized(self, slots: tuple[int, ...]) -> None:
         """Forget the former connection points, and start a run if there are new ones."""
+        sessions = self._sessions(tuple(self._measured))
         former, self._slots, self._measured = set(self._slots), slots, {}
         sampled_ms, self._sampled_ms = self._sampled_ms, None
         self._rounds = self._failures = self._no_run_until_ms = self._no_crossing_until_ms = 0
@@ -294,9 +296,18 @@ class Rebalancing:
             return
         self._is_running = self._is_lopsided = True
         # The backlog would grow during a new interval. The one that began before the growth serves as well.
-        elapsed_ms = INTERVAL_MAX_MS if sampled_ms is None else self._shared.now_ms - sampled_ms
-        if self._demand.is_saturated and elapsed_ms < INTERVAL_MAX_MS and former.issubset(slots):
-            self._schedule(max(RUN_INTERVAL_MS - elapsed_ms, 0), self._measure)
+        if sampled_ms is None or not self._demand.is_saturated or not former.issubset(slots):
+            return
+        if (elapsed_ms := self._shared.now_ms - sampled_ms) < INTERVAL_MAX_MS:
+            step = partial(self._plan_early, sessions)
+            self._schedule(max(RUN_INTERVAL_MS - elapsed_ms, 0), partial(self._measure, step))
+
+    def _plan_early(self, sessions_before: int) -> None:
+        """Act on a measurement that spans growth, unless many clients are new. Those would count as idle."""
+        if self._sessions(self._slots) > (1 + NEW_CLIENTS_MAX) * sessions_before:
+            self._await_interval()
+        else:
+            self._plan()
 
     def _may_move(self) -> bool:
         return self._operations.is_settled and not any(map(self._shared.lost, self._shared.records.values()))

@@ -200,16 +200,18 @@ def test_a_saturated_donor_is_relieved_until_the_demand_is_even():
     assert len(model.moved) == moved
 
 
-def test_a_saturated_cluster_is_not_measured_anew_after_growth(monkeypatch):
+@pytest.mark.parametrize(("late", "intervals"), [(0, 1), (60, 2)])
+def test_a_saturated_cluster_is_measured_anew_after_growth_only_for_new_clients(monkeypatch, late, intervals):
     model = Model(1, capacity=1000)
-    model.add(120, 25, disruption=RESUMES)
+    model.add(120 - late, 25, disruption=RESUMES)
     model.run(8)
+    model.add(late, 25, disruption=RESUMES)
     keep_draining(model, monkeypatch)
     model.machine._demand.is_saturated = True
     # The new connection points are busy with their start, which is no sign that they have their share.
     monkeypatch.setattr(model.machine._demand, "load_since", lambda *_: 1.0)
     model.command("scale", connection_points=4)
-    model.run(rebalancing.RUN_INTERVAL_MS / 1000 + 0.5)
+    model.run(intervals * (rebalancing.RUN_INTERVAL_MS / 1000 + 0.5))
     assert model.counts() == [30, 30, 30, 30]
 
 
