@@ -203,6 +203,21 @@ def test_subscribers_follow_their_sockets_in_common_batches():
     assert site.assembly.coordinator.status()["epoch"] - epoch <= 2 * periods < 10
 
 
+@pytest.mark.parametrize(("returning", "after_s", "overtake"), [(2, 0, False), (3, 0, True), (3, 11, False)])
+def test_only_many_forwarded_clients_overtake_a_slow_batch(monkeypatch, returning, after_s, overtake):
+    monkeypatch.setattr(client_moves, "URGENT_CLIENTS", 3)
+    site = Site()
+    donor = site.assembly.roles[site.assembly.connection_points()[0]].machine.parts
+    donor.view_barrier.request = Mock()  # so the subscriber's handover does not end
+    return_elsewhere(site, "subscriber", "air/#")
+    site.run_until(lambda: donor.view_barrier.waiting)
+    site.wait(after_s)
+    for number in range(returning):
+        return_elsewhere(site, f"d{number}")
+    site.wait(4)
+    assert (forwarded(site) < 1 + returning) == overtake
+
+
 def test_a_busy_subscriber_does_not_wait_for_the_next_batch(monkeypatch):
     monkeypatch.setattr(client_moves, "FOLLOW_PERIOD_US", 10**18)
     site = Site()
