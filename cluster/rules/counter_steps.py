@@ -64,6 +64,15 @@ def advanced(context: Values, value: Number) -> Values:
     return (context[1], context[2], context[3], value) if len(context) == CONTEXT else (*context, value)
 
 
+def assumed_context(newest: Number) -> Values:
+    """Return a context for a counter that has earlier values, which are unknown.
+
+    It rises steadily, so that only an odd step is held. After equal values, any rise would be sudden.
+    """
+    step = max(newest, 0) * (LARGE_RISE - 1) / SUDDEN_RISE
+    return (newest - 2 * step, newest - step, newest) if step else (newest, newest)
+
+
 def _last_three(context: Values) -> Values:
     """Return the newest value and the two before it. Of only two values, the first is repeated."""
     return context[-3:] if len(context) > 2 else (context[0], *context)

@@ -23,7 +23,7 @@ import msgspec
 
 from cluster.errors import RefusedError
 from cluster.language.tree import Scalar
-from cluster.rules.counter_steps import CounterPart, Values, advanced, interleaved, next_step
+from cluster.rules.counter_steps import CounterPart, Values, advanced, assumed_context, interleaved, next_step
 from cluster.rules.counters import storable
 
 NEVER = 2**62
@@ -347,8 +347,7 @@ class Endpoints(msgspec.Struct, array_like=True, tag=7, gc=False):
         if not isinstance(self.first, int | float) or not isinstance(self.last, int | float):
             return CounterPart()
         is_single = self.first_us == self.last_us and self.first == self.last and not self.increase
-        # The last value is given twice. Otherwise `next_step` would take it for the counter's first value.
-        return CounterPart((self.first,), () if is_single else (self.last, self.last), self.increase)
+        return CounterPart((self.first,), () if is_single else assumed_context(self.last), self.increase)
 
     def add(self, function: str, value: Any, at_us: int) -> None:
         if self.last is not None and at_us < self.last_us:

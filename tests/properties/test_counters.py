@@ -264,3 +264,14 @@ def test_arrays_have_the_same_strays_as_numbers():
     assert list(is_stray(*np.array(fours).T)) == strays
     assert not any(stray for stray, four in zip(strays, fours, strict=True) if np.isnan(four).any())
     assert not any(one and following for one, following in pairwise(strays))
+
+
+@pytest.mark.parametrize(
+    ("later", "increase"),
+    [([105], 4), ([105, 106], 5), ([0], 2), ([0, 104], 3), ([0, 1], 3), ([9000, 104], 3)],
+)
+def test_a_summary_of_0_26_continues_like_a_counter_in_use(later, increase):
+    summary = Endpoints(first_us=1, first=101, last_us=2, last=103, increase=2)
+    for at_us, value in enumerate(later, 3):
+        summary.add("increase", value, at_us)
+    assert summary.result("increase") == increase
