@@ -64,13 +64,14 @@ def advanced(context: Values, value: Number) -> Values:
     return (context[1], context[2], context[3], value) if len(context) == CONTEXT else (*context, value)
 
 
-def assumed_context(newest: Number) -> Values:
-    """Return a context for a counter that has earlier values, which are unknown.
+def assumed_context(newest: Number, increase: Number) -> Values:
+    """Return a context for a counter of whose earlier values only the increase is known.
 
-    It rises steadily, so that only an odd step is held. After equal values, any rise would be sudden.
+    It rises steadily, so that only a step that is odd and far above that increase is held. After equal values, the
+    counter would seem idle, and any rise would be sudden.
     """
-    step = max(newest, 0) * (LARGE_RISE - 1) / SUDDEN_RISE
-    return (newest - 2 * step, newest - step, newest) if step else (newest, newest)
+    step = max(increase, newest * (LARGE_RISE - 1) / SUDDEN_RISE, 0)
+    return (storable(newest - 2 * step), storable(newest - step), newest) if step else (newest, newest)
 
 
 def _last_three(context: Values) -> Values:

@@ -347,7 +347,8 @@ class Endpoints(msgspec.Struct, array_like=True, tag=7, gc=False):
         if not isinstance(self.first, int | float) or not isinstance(self.last, int | float):
             return CounterPart()
         is_single = self.first_us == self.last_us and self.first == self.last and not self.increase
-        return CounterPart((self.first,), () if is_single else assumed_context(self.last), self.increase)
+        tail = () if is_single else assumed_context(self.last, self.increase)
+        return CounterPart((self.first,), tail, self.increase)
 
     def add(self, function: str, value: Any, at_us: int) -> None:
         if self.last is not None and at_us < self.last_us:

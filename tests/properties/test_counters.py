@@ -266,12 +266,15 @@ def test_arrays_have_the_same_strays_as_numbers():
     assert not any(one and following for one, following in pairwise(strays))
 
 
-@pytest.mark.parametrize(
-    ("later", "increase"),
-    [([105], 4), ([105, 106], 5), ([0], 2), ([0, 104], 3), ([0, 1], 3), ([9000, 104], 3)],
-)
-def test_a_summary_of_0_26_continues_like_a_counter_in_use(later, increase):
-    summary = Endpoints(first_us=1, first=101, last_us=2, last=103, increase=2)
-    for at_us, value in enumerate(later, 3):
+@pytest.mark.parametrize("stored", [[101, 103], [1000, 1002, 1], [1, 2], [5000.0, 5000.5, 5001.0]])
+@pytest.mark.parametrize("steps", [[2], [2, 1], [0, 1], [90_000], [90_000, -89_999]])
+def test_a_summary_of_0_26_continues_as_if_it_had_all_values(stored, steps):
+    whole = Endpoints()
+    for at_us, value in enumerate(stored):
+        whole.add("increase", value, at_us)
+    summary = Endpoints(0, stored[0], whole.last_us, stored[-1], whole.counter_part().whole_increase())
+    for at_us, step in enumerate(steps, len(stored)):
+        value = whole.last + step
+        whole.add("increase", value, at_us)
         summary.add("increase", value, at_us)
-    assert summary.result("increase") == increase
+    assert summary.result("increase") == whole.result("increase")
