@@ -303,7 +303,7 @@ def test_a_gateway_or_link_forwards_after_its_upgrade_and_after_going_back(relea
             readings = await subscriber.subscribe("exists n")
             first = asyncio.ensure_future(anext(readings))
             for n, release in enumerate((old, NEW, old, NEW)):
-                if n == 2 and (old != baseline or kind == "gateway"):  # a link has only its outbox's format
+                if n == 2:
                     printed(command(NEW, "store", "rollback", "--directory", data, "--yes"))
                 with running(command(release, *forwarder)):
                     async with await connected(site) as station:
