@@ -46,7 +46,8 @@ QUIET = 0.25  # below this utilisation, a connection point has nothing to gain f
 RUN_INTERVAL_MS, WATCH_INTERVAL_MS = 2000, 5000
 """The duration of a measurement during a run, and its minimum duration between runs."""
 INTERVAL_MAX_MS, NEW_CLIENTS_MAX = 30_000, 0.1
-"""A measurement that spans growth is used only up to this duration, and up to this fraction of additional clients."""
+"""A load measurement that began before the cluster grew is discarded if it is older than INTERVAL_MAX_MS, or if the
+number of clients has since risen by more than the fraction NEW_CLIENTS_MAX."""
 CONFIRM_MS, CERTAIN = 8000, 6
 """A run measures again for this long, unless the imbalance is CERTAIN times the noise. Real traffic comes in bursts."""
 OVERLOADED_MEASUREMENTS = 3
@@ -285,7 +286,7 @@ class Rebalancing:
             self._next_step()
 
     def _resized(self, slots: tuple[int, ...]) -> None:
-        """Forget the former connection points, and start a run if there are new ones."""
+        """Discard the measurements after a resize, and start rebalancing if connection points were added."""
         sessions = self._sessions(tuple(self._measured))
         former, self._slots, self._measured = set(self._slots), slots, {}
         sampled_ms, self._sampled_ms = self._sampled_ms, None
@@ -295,7 +296,8 @@ class Rebalancing:
         if not former or former.issuperset(slots) or not self._may_start_run():
             return
         self._is_running = self._is_lopsided = True
-        # The backlog would grow during a new interval. The one that began before the growth serves as well.
+        # A saturated cluster reuses the load measurement that began before it grew, because its backlog would
+        # keep growing during a new measurement.
         if sampled_ms is None or not self._demand.is_saturated or not former.issubset(slots):
             return
         if (elapsed_ms := self._shared.now_ms - sampled_ms) < INTERVAL_MAX_MS:
@@ -303,7 +305,10 @@ class Rebalancing:
             self._schedule(max(RUN_INTERVAL_MS - elapsed_ms, 0), partial(self._measure, step))
 
     def _plan_early(self, sessions_before: int) -> None:
-        """Act on a measurement that spans growth, unless many clients are new. Those would count as idle."""
+        """Plan from the measurement that began before the growth, or measure again if many clients have joined.
+
+        A client that has joined during a measurement counts as idle in it.
+        """
         if self._sessions(self._slots) > (1 + NEW_CLIENTS_MAX) * sessions_before:
             self._await_interval()
         else:
@@ -500,7 +505,7 @@ class Rebalancing:
     def _why_not_disconnect(self) -> str:
         """Return why the imbalance does not justify reconnects, which delay messages for seconds, or ""."""
         busy, loads = self._utilisations(), [one.load for one in self._measured.values()]
-        # A new worker may have been busy with its start, so its clients must cause some load too.
+        # A new worker can be busy just with starting, so the load of its clients is checked too.
         is_spread = min(busy.values()) >= max(QUIET, fmean(busy.values()) / 2) and min(loads) >= QUIET * fmean(loads)
         if self._demand.saturation == DRAINING and is_spread:
             # The publishers' load shows where backlog is left, and not the lasting load. But all of them feed the

@@ -65,10 +65,10 @@ def advanced(context: Values, value: Number) -> Values:
 
 
 def assumed_context(newest: Number, increase: Number) -> Values:
-    """Return a context for a counter of whose earlier values only the increase is known.
+    """Return made-up previous values for a counter, when only its newest value and its increase are stored.
 
-    It rises steadily, so that only a step that is odd and far above that increase is held. After equal values, the
-    counter would seem idle, and any rise would be sudden.
+    The values rise steadily, so that the counter's next ordinary step counts at once. Equal values would make the
+    counter look idle, and its next rise would be held as a possible stray.
     """
     step = max(increase, newest * (LARGE_RISE - 1) / SUDDEN_RISE, 0)
     return (storable(newest - 2 * step), storable(newest - step), newest) if step else (newest, newest)

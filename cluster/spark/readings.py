@@ -182,7 +182,7 @@ def is_latest_reading(device: str) -> Column:
     """Return whether a row of `values` is a reading that no later one replaces. `device` names a column."""
     is_number = F.col("value").isNotNull()
     # A window for each identity would be slower. This partitioning also spares later queries by series a shuffle.
-    # The values that are no numbers come first, so that none of them follows a reading.
+    # Values that are not numbers sort first, so that none of them can replace a reading.
     series = Window.partitionBy(device, "quantity").orderBy(is_number, "time", "has_identity", *ORDER)
     return is_number & ~(F.col("has_identity") & F.lead("time").over(series).eqNullSafe(F.col("time")))
 

@@ -79,9 +79,10 @@ def station_readings(log: DataFrame, columns: ReadingColumns, **more: Column) ->
 
 
 def station_values(log: DataFrame, columns: ReadingColumns, times: Observation) -> DataFrame:
-    """Like `station_readings` for a batch and without a position, but also return the values that do not count.
+    """Return every value of a batch log, with the columns of `station_readings` except lat and lon.
 
-    The column `is_reading` is false for those. The first query of the result gives `times` the fields of `Times`.
+    The extra column `is_reading` is false for a value that is not a number, or that a later reading replaces. The
+    first query on the result fills the observation `times` with the fields of `Times`.
     """
     counted = publications(log, columns).observe(times, *times_counted(columns))
     return _for_jobs(values(counted, columns, {}).withColumn("is_reading", is_latest_reading("device")), columns)

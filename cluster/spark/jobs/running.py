@@ -121,7 +121,7 @@ def run_batch(name: str, log: DataFrame, options: JobOptions, folder: Path, say:
         written.append(folder / interest.SUMMARY)
     log.sparkSession.catalog.clearCache()
     if say is not None and name in BY_TIME:
-        # Spark reports no observation for a query that turns out to be empty.
+        # The times need a pass of their own if the job has not observed them, or if its query had an empty result.
         observed = next((one.times.get for one in results if one.times is not None), None)
         times = Times(**observed) if observed else count_times(log, options.columns)
         for words in times.words(options.columns):

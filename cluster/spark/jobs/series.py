@@ -60,7 +60,7 @@ def left_out(folder: Path) -> list[str]:
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    # Reading the log costs more than any of the tables, so all of them and the warnings come from one pass.
+    # Reading the log is expensive, so the job reads it once for its three tables and its warnings.
     times = Observation()
     values = station_values(log, options.columns, times)
     values = values.select("station", "quantity", "value", "moment", "local", "is_reading").cache()

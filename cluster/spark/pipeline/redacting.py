@@ -28,7 +28,7 @@ _NEVER = np.iinfo(np.int64).min  # the time until which the rows of other device
 
 
 class Found(NamedTuple):
-    """A count of rows in one file that belong to a device that an erasure request names."""
+    """The number of rows that one file has for one device, which an erasure request has named."""
 
     names: list[str]
     """The device's name by each of the keys of `ErasedDevices.untils_us`."""
