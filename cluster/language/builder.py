@@ -270,6 +270,10 @@ class Attributes:
         names = _name_of(latitude), _name_of(longitude)
         return Expression(tree.near(*names, centre_latitude, centre_longitude, metres))
 
+    def has_position(self, latitude: Attribute | str, longitude: Attribute | str) -> Expression:
+        """Match if the two attributes are a position: numbers in range, and not a lost fix such as 0, 0."""
+        return Expression(tree.has_position(_name_of(latitude), _name_of(longitude)))
+
     def __repr__(self) -> str:
         return "F"
 

@@ -25,7 +25,8 @@ from cluster.language.tree import (
     EVERYTHING,
     And,
     Comparison,
-    GeoPredicate,
+    CoordinatePredicate,
+    HasPosition,
     IsNotTrue,
     KindTest,
     Membership,
@@ -75,9 +76,9 @@ class Explanation(msgspec.Struct, frozen=True):
 
     Unknown result: absent, null, other_type. Comparison or range: below, above, within, equal, different. `in`: listed,
     not_listed. String match: matched, not_matched. Type test: is_kind, is_other_kind. Geo: inside, outside, near, far,
-    no_place (invalid coordinates). The filter `true`: always. A comparison between attributes, `any` or `all`: matched,
-    not_matched. Unknown expression: absent, null, cut (an incomplete list), undefined (a wrong type, a division by zero
-    or an overflow).
+    no_place (invalid coordinates). `has_position`: position, no_fix, no_place, absent, null, other_type. The filter
+    `true`: always. A comparison between attributes, `any` or `all`: matched, not_matched. Unknown expression: absent,
+    null, cut (an incomplete list), undefined (a wrong type, a division by zero or an overflow).
     """
     detail: str = ""
     """The reason as a readable phrase, including the attribute's value."""
@@ -219,7 +220,7 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
     if isinstance(node, KindTest):
         is_kind = evaluate(node, attributes) is True
         return Finding("is_kind" if is_kind else "is_other_kind", _attribute_text(node.attribute, attributes))
-    if isinstance(node, GeoPredicate):
+    if isinstance(node, CoordinatePredicate):
         return _geo_finding(node, attributes)
     # The predicate's constants give the types that it accepts, and "" stands for a string pattern. Once other types
     # are ruled out, the comparisons below cannot raise.
@@ -285,7 +286,7 @@ def _missed_bound(code: str, bound: Scalar, value: Scalar, described: str) -> Fi
     return Finding(code, f"{described}: {off_by:.6g} {code} {literal_text(bound)}", off_by)
 
 
-def _geo_finding(node: GeoPredicate, attributes: Mapping[str, object]) -> Finding:
+def _geo_finding(node: CoordinatePredicate, attributes: Mapping[str, object]) -> Finding:
     for name in (node.latitude, node.longitude):
         unknown = _unknown_finding(name, attributes, [normal.NUMBER])
         if unknown is not None:
@@ -296,6 +297,8 @@ def _geo_finding(node: GeoPredicate, attributes: Mapping[str, object]) -> Findin
     if not geo.is_place(latitude, longitude):
         return Finding("no_place", f"{place} is not a valid latitude and longitude")
     holds = evaluate(node, attributes) is True
+    if isinstance(node, HasPosition):
+        return Finding("position", f"{place} is a position") if holds else Finding("no_fix", f"{place} is a lost fix")
     if not isinstance(node, NearPoint):
         return Finding("inside" if holds else "outside", f"{place} is {'inside' if holds else 'outside'}")
     metres = geo.metres_between(latitude, longitude, node.centre_latitude, node.centre_longitude)

@@ -89,7 +89,7 @@ class Tested(msgspec.Struct, frozen=True):
 
 
 class Placed(msgspec.Struct, frozen=True):
-    """A `within(...)`, `near(...)`, `exists name` or `missing name` predicate on the current reading."""
+    """A `within`, `near`, `has_position`, `exists` or `missing` predicate on the current reading."""
 
     predicate: Predicate
 

@@ -9,12 +9,16 @@ date line.
 """
 
 import math
+from typing import Any
 
 EARTH_RADIUS_METRES = 6_371_008.8  # mean radius of WGS 84, (2a + b) / 3, IUGG
 
 # Margin added to a circle's radius before computing its bounding box. The haversine formula's floating-point error is
 # at most about 2e-8 rad (near the antipode); 1e-7 rad is 0.64 m.
 _MARGIN_RADIANS = 1e-7
+
+NULL_ISLAND_DEGREES = 0.001
+"""A pair this close to 0, 0 in both coordinates is a lost fix. Decoders turn zero bytes into numbers like 5e-6."""
 
 Ranges = tuple[tuple[float, float], ...]
 
@@ -24,15 +28,26 @@ def is_place(latitude: float, longitude: float) -> bool:
 
 
 def is_position(latitude: object, longitude: object) -> bool:
-    """Return whether two values say where a device is. A plain filter asks only `is_place`.
-
-    A tracker without a fix sends null, numbers out of range (91, 181 in AIS), or exactly 0, 0.
-    """
+    """Return whether two values say where a device is. In a filter, `within` and `near` ask only `is_place`."""
     if type(latitude) is not float and type(latitude) is not int:
         return False
     if type(longitude) is not float and type(longitude) is not int:
         return False
-    return is_place(latitude, longitude) and (latitude != 0 or longitude != 0)
+    return is_fix(abs(latitude), abs(longitude))  # type: ignore[no-any-return]
+
+
+def is_fix(from_equator: Any, from_greenwich: Any) -> Any:
+    """Return whether the absolute values of a latitude and a longitude are those of a position.
+
+    A tracker without a fix sends numbers out of range (91, 181 in AIS), about 0, 0, or a corner such as -90, -180 if
+    its encoding counts from there.
+
+    The operands may be numbers, NumPy arrays or Spark columns, so that all of them get the same answer.
+    """
+    is_in_range = (from_equator <= 90) & (from_greenwich <= 180)
+    is_off_zero = (from_equator > NULL_ISLAND_DEGREES) | (from_greenwich > NULL_ISLAND_DEGREES)
+    is_off_corner = (from_equator < 90) | (from_greenwich < 180)
+    return is_in_range & is_off_zero & is_off_corner
 
 
 def metres_between(latitude: float, longitude: float, other_latitude: float, other_longitude: float) -> float:

@@ -9,6 +9,7 @@
     {"op": "within", "latitude": "lat", "longitude": "lon", "area": {"type": "Polygon", ..}}    GeoJSON, or WKT
     {"op": "near", "latitude": "lat", "longitude": "lon", "centre_latitude": 40.4, "centre_longitude": -3.7,
      "metres": 500}
+    {"op": "has_position", "latitude": "lat", "longitude": "lon"}
     {"op": "true"}                                        every publication
     {"op": "and", "of": [.., ..]}   {"op": "or", "of": [.., ..]}
     {"op": "not", "of": ..}         {"op": "is_not_true", "of": ..}
@@ -43,6 +44,7 @@ from cluster.language.terms import MAX_VALUES, condition_of, tested_term, tree_o
 from cluster.language.tree import (
     And,
     Comparison,
+    HasPosition,
     IsNotTrue,
     KindTest,
     Membership,
@@ -65,6 +67,7 @@ _KIND_OPERATORS = {
     "is_bool": "bool",
 }
 _OPERATOR_OF_KIND = {kind: operator for operator, kind in _KIND_OPERATORS.items()}
+_PAIR = ("latitude", "longitude")
 _BOX = ("latitude", "longitude", "south", "west", "north", "east")
 _POLYGON = ("latitude", "longitude", "area")
 _CIRCLE = ("latitude", "longitude", "centre_latitude", "centre_longitude", "metres")
@@ -99,6 +102,8 @@ def json_of(node: Tree) -> dict[str, Any]:
         return {"op": "within", **{key: getattr(node, key) for key in _BOX}}
     if isinstance(node, WithinPolygon):
         return {"op": "within", **{key: getattr(node, key) for key in _POLYGON}}
+    if isinstance(node, HasPosition):
+        return {"op": "has_position", **{key: getattr(node, key) for key in _PAIR}}
     assert isinstance(node, NearPoint), node
     return {"op": "near", **{key: getattr(node, key) for key in _CIRCLE}}
 
@@ -185,6 +190,7 @@ def _predicate(operator: object, document: Mapping[str, object], path: str) -> T
         "between": (tree.between, ("attribute", "low", "high")),
         "within": (tree.within_polygon, _POLYGON) if "area" in document else (tree.within, _BOX),
         "near": (tree.near, _CIRCLE),
+        "has_position": (tree.has_position, _PAIR),
     }
     if operator not in makers:
         raise FilterError(f"unknown op {operator!r}")

@@ -29,6 +29,7 @@ from cluster.language.polygon import area_of
 from cluster.language.tree import (
     Comparison,
     GeoPredicate,
+    HasPosition,
     KindTest,
     Membership,
     NearPoint,
@@ -64,6 +65,8 @@ def where_true(node: Predicate) -> list[Draft]:
         return _matched(node, negated=False)
     if isinstance(node, KindTest):
         return _single(Kinds(node.attribute, _MASKS[node.kind]))
+    if isinstance(node, HasPosition):
+        return _positions(node)
     if isinstance(node, WithinBox):
         return _drafts(*_inside_box(node))
     if isinstance(node, WithinPolygon):
@@ -86,6 +89,8 @@ def where_false(node: Predicate) -> list[Draft]:
         return _matched(node, negated=True)
     if isinstance(node, KindTest):
         return _single(Kinds(node.attribute, ANY_KIND & ~_MASKS[node.kind]))
+    if isinstance(node, HasPosition):
+        return _no_positions(node)
     if isinstance(node, WithinBox):
         return _outside_box(node)
     if isinstance(node, WithinPolygon):
@@ -95,7 +100,7 @@ def where_false(node: Predicate) -> list[Draft]:
 
 def where_unknown(node: Predicate) -> list[Draft]:
     """Return the disjunctive normal form of "the predicate is unknown"."""
-    if isinstance(node, KindTest):
+    if isinstance(node, KindTest | HasPosition):
         return []
     if isinstance(node, GeoPredicate):
         names = dict.fromkeys((node.latitude, node.longitude))
@@ -173,6 +178,29 @@ def _matched(node: StringMatch, *, negated: bool) -> list[Draft]:
         # Every string starts with, ends with and contains the empty string.
         return [] if negated else _single(Kinds(node.attribute, STRING))
     return _single(Pattern(node.attribute, operator, text, negated))
+
+
+def _positions(node: HasPosition) -> list[Draft]:
+    """Cover the pairs that `geo.is_fix` accepts with disjoint boxes, which the index matches like any other."""
+    latitude, longitude, zero = node.latitude, node.longitude, geo.NULL_ISLAND_DEGREES
+    any_longitude, at_equator = _closed(longitude, -180, 180), _closed(latitude, -zero, zero)
+    return _drafts(
+        [Interval(latitude, zero, 90, low_open=True, high_open=True), any_longitude],
+        [Interval(latitude, -90, -zero, low_open=True, high_open=True), any_longitude],
+        [at_equator, Interval(longitude, zero, 180, low_open=True, high_open=False)],
+        [at_equator, Interval(longitude, -180, -zero, low_open=False, high_open=True)],
+        [OneOf(latitude, (-90, 90)), Interval(longitude, -180, 180, low_open=True, high_open=True)],
+    )
+
+
+def _no_positions(node: HasPosition) -> list[Draft]:
+    latitude, longitude, zero = node.latitude, node.longitude, geo.NULL_ISLAND_DEGREES
+    return _drafts(
+        *([Kinds(name, ANY_KIND & ~NUMBER)] for name in (latitude, longitude)),
+        *([gap] for gap in _gaps(latitude, ((-90, 90),)) + _gaps(longitude, ((-180, 180),))),
+        [_closed(latitude, -zero, zero), _closed(longitude, -zero, zero)],
+        [OneOf(latitude, (-90, 90)), OneOf(longitude, (-180, 180))],
+    )
 
 
 def _inside_box(node: WithinBox) -> list[list[AnyAtom]]:

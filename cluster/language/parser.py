@@ -17,6 +17,7 @@
                 | "within" "(" name "," name "," number "," number "," number "," number ")"
                 | "within" "(" name "," name "," ( string | corner { "," corner } ) ")"
                 | "near" "(" name "," name "," number "," number "," number ")"
+                | "has_position" "(" name "," name ")"
     corner      = "(" number "," number ")"
 
 `$name` can replace any literal. A name is a function only before `(`, so functions are not reserved words. `text.py`
@@ -185,7 +186,7 @@ class Parser[Condition]:
 
     def _predicate(self, depth: int) -> Condition | ValueNode:
         kind, _, position = self.tokens[self.at]
-        if kind in BUILTINS:
+        if kind in BUILTINS or self._is_at_has_position():
             return self._leaf(Placed(self._builtin()), position)
         left = self._arithmetic(depth)
         kind = self.operator
@@ -367,10 +368,17 @@ class Parser[Condition]:
         self.expect(")")
         return tuple(values)
 
+    def _is_at_has_position(self) -> bool:
+        """Return whether a call of `has_position` follows. Without `(`, that word is an attribute's name."""
+        kind, value, _ = self.tokens[self.at]
+        return kind == "name" and self.following_kind == "(" and str(value).lower() == "has_position"
+
     def _builtin(self) -> Predicate:
         kind, _, position = self.tokens[self.at]
         self._count_predicate(position)
         self.at += 1
+        if kind == "name":  # the only builtin that is no keyword
+            return tree.HasPosition(*self._geo_arguments("has_position", 0))
         if kind == "within" and self._has_area():
             return built_at(position, predicate_of, tree.WithinPolygon, *self._area_arguments())
         if kind == "within":

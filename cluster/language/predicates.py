@@ -12,6 +12,7 @@ from cluster.language.polygon import Area, area_of
 from cluster.language.tree import (
     Comparison,
     GeoPredicate,
+    HasPosition,
     KindTest,
     Membership,
     Predicate,
@@ -74,6 +75,8 @@ def truth_of(tree: Predicate, attributes: Mapping[str, object], area: Area | Non
         return bool(kind_of(attributes.get(tree.attribute, _NOTHING)) & _TESTED[tree.kind])
     latitude = attributes.get(tree.latitude, _NOTHING)
     longitude = attributes.get(tree.longitude, _NOTHING)
+    if isinstance(tree, HasPosition):
+        return geo.is_position(latitude, longitude)
     if kind_of(latitude) != NUMBER or kind_of(longitude) != NUMBER:
         return None
     assert isinstance(latitude, int | float)

@@ -32,10 +32,11 @@ from cluster.language.tree import (
     TERM,
     And,
     Comparison,
+    CoordinatePredicate,
+    HasPosition,
     IsNotTrue,
     KindTest,
     Membership,
-    NearPoint,
     Not,
     Or,
     Range,
@@ -122,15 +123,17 @@ def _predicate(node: Tree, negation: str) -> str:
         if node.kind in ("exists", "missing"):
             return f"{node.kind} {name_text(node.attribute)}"
         return f"{name_text(node.attribute)} is {negation}{node.kind}"
+    assert isinstance(node, CoordinatePredicate), node
+    names = f"{name_text(node.latitude)}, {name_text(node.longitude)}"
+    if isinstance(node, HasPosition):
+        return f"has_position({names})"
     arguments: tuple[Scalar, ...]
     if isinstance(node, WithinBox):
         word, arguments = "within", (node.south, node.west, node.north, node.east)
     elif isinstance(node, WithinPolygon):
         word, arguments = "within", (node.area,)
     else:
-        assert isinstance(node, NearPoint), node
         word, arguments = "near", (node.centre_latitude, node.centre_longitude, node.metres)
-    names = f"{name_text(node.latitude)}, {name_text(node.longitude)}"
     return f"{word}({names}, {', '.join(map(literal_text, arguments))})"
 
 

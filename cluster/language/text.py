@@ -121,6 +121,8 @@ class _FilterParser(Parser[Tree]):
         if kind == "name" or kind == "quoted":
             if (plain := self._on_attribute(str(name), position)) is not None:
                 return plain
+            if self._is_at_has_position():
+                return self._builtin()
         elif kind in BUILTINS:
             return self._builtin()
         elif kind not in ("(", "-", "literal", "context", "path"):

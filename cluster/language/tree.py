@@ -98,6 +98,13 @@ class WithinPolygon(msgspec.Struct, frozen=True):
     area: str
 
 
+class HasPosition(msgspec.Struct, frozen=True):
+    """`has_position(latitude, longitude)`, as `geo.is_position` decides it. It never evaluates to unknown."""
+
+    latitude: str
+    longitude: str
+
+
 class Not(msgspec.Struct, frozen=True):
     """Three-valued NOT: the negation of unknown is unknown."""
 
@@ -125,7 +132,9 @@ class IsNotTrue(msgspec.Struct, frozen=True):
 EVERYTHING = And(())
 
 GeoPredicate = WithinBox | NearPoint | WithinPolygon
-Predicate = Comparison | Range | Membership | StringMatch | KindTest | GeoPredicate
+CoordinatePredicate = GeoPredicate | HasPosition
+"""The predicates that test two attributes. Only a GeoPredicate has an area."""
+Predicate = Comparison | Range | Membership | StringMatch | KindTest | CoordinatePredicate
 Tree = Predicate | Not | And | Or | IsNotTrue
 
 
@@ -248,6 +257,10 @@ def near(
     )
 
 
+def has_position(latitude: object, longitude: object) -> HasPosition:
+    return HasPosition(attribute_name(latitude), attribute_name(longitude))
+
+
 def all_of(operands: Sequence[Tree]) -> Tree:
     """Return the flattened AND of the operands. A single operand is returned unchanged."""
     if len(operands) == 1:
@@ -340,7 +353,7 @@ def check_limits(tree: Tree, limits: FilterLimits) -> bool:
 
 
 def _names(node: Tree) -> tuple[str, ...]:
-    if isinstance(node, GeoPredicate):
+    if isinstance(node, CoordinatePredicate):
         return node.latitude, node.longitude
     if isinstance(node, And | Or | Not | IsNotTrue):
         return ()

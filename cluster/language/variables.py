@@ -28,6 +28,7 @@ _CONSTRUCTORS: dict[type, Callable[..., Predicate]] = {
     Membership: tree.member_of,
     StringMatch: tree.string_match,
     tree.KindTest: tree.kind_test,
+    tree.HasPosition: tree.has_position,
     WithinBox: tree.within,
     NearPoint: tree.near,
     WithinPolygon: tree.within_polygon,

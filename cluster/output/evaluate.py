@@ -21,13 +21,16 @@ from msgspec.structs import replace
 
 from cluster.language.cut_lists import CUT, WHOLE_LISTS
 from cluster.language.evaluate import evaluate, is_inside
+from cluster.language.geo import is_fix
 from cluster.language.inputs import among, tree_inputs
 from cluster.language.terms import Term, term_of
 from cluster.language.tree import (
     EVERYTHING,
     And,
     Comparison,
+    CoordinatePredicate,
     GeoPredicate,
+    HasPosition,
     IsNotTrue,
     Membership,
     Not,
@@ -135,6 +138,9 @@ class _Batch:
         if isinstance(tree, IsNotTrue):
             inner = self.result(tree.operand)
             return Kleene(~inner.true, inner.true)
+        if isinstance(tree, HasPosition):
+            holds = is_fix(np.abs(self._doubles(tree.latitude)), np.abs(self._doubles(tree.longitude)))
+            return Kleene(holds, ~holds)
         if isinstance(tree, GeoPredicate):
             return self._evaluate_geo(tree)
         return self._evaluate_predicate(tree, self.attribute(tree.attribute))
@@ -144,7 +150,7 @@ class _Batch:
         return Kleene(np.zeros(count, np.bool_), np.zeros(count, np.bool_))
 
     def _evaluate_predicate(self, predicate: Predicate, attribute: _Attribute) -> Kleene:
-        assert not isinstance(predicate, GeoPredicate)
+        assert not isinstance(predicate, CoordinatePredicate)
         name = predicate.attribute
         if is_term(name):  # its values are computed already
             predicate = replace(predicate, attribute=(name := "value"))

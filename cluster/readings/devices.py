@@ -129,8 +129,8 @@ def _read(devices: MqttDevices, string_bytes: int) -> MqttDevices:
     if unplaced := [name for name, row in rows.items() if "lat" in row and not is_position(row["lat"], row["lon"])]:
         # The row stays as it is, or a position that it has hidden would appear on a public map.
         warn_once(
-            f"mqtt.devices: {path}: 0, 0 is no position, and replaces that of the messages of {_shown(unplaced)}; "
-            "leave both cells empty to keep theirs"
+            f"mqtt.devices: {path}: a pair such as 0, 0 is no position, and replaces that of the messages of "
+            f"{_shown(unplaced)}; leave both cells empty to keep theirs"
         )
     doubts = [note for kind, note in table.report.notes.items() if kind == "joined"]  # possibly stray quotes
     for problem in (*table.report.troubles, *doubts):

@@ -215,7 +215,9 @@ class RowMemory(Compiler):
 
         def position(attributes: Attributes, memory: Memory) -> tuple[float, float] | None:
             pair = latitude(attributes, memory), longitude(attributes, memory)
-            return pair if geo.is_position(*pair) or (is_given and pair == (0, 0)) else None
+            if is_given and all(type(one) in (int, float) for one in pair):
+                return pair if geo.is_place(*pair) else None
+            return pair if geo.is_position(*pair) else None
 
         return position
 

@@ -67,10 +67,9 @@ def subscription_hints(text: str, conditions: Collection[str] | None = None) -> 
     if rule is not None:
         tests += (rule.when, rule.until, rule.only, rule.urgent)
     hints += (hint for test in tests if test is not None for node in walk(test) if (hint := _computation_hint(node)))
-    places = (Placed(node) for node, _ in tree.walk(filter) if isinstance(node, tree.GeoPredicate))
     hints += (
         f"the latitude comes first: write {name_text(second)}, {name_text(first)}"
-        for first, second in position_names(*places, *(rule.expressions if rule else ()))
+        for first, second in _coordinate_names(filter, rule)
         if _SWAPPED.fullmatch(f"{first} {second}")
     )
     conjunctions: list[list[Node]] = [
@@ -83,6 +82,15 @@ def subscription_hints(text: str, conditions: Collection[str] | None = None) -> 
     if rule is not None and (hint := never_true(rule) or _stuck_alarm(widest(filter), rule)):
         hints.append(hint)
     return hints
+
+
+def _coordinate_names(filter: Tree, rule: ParsedRule | None) -> list[tuple[str, str]]:
+    """Return the pairs of attributes that a filter or its rule uses as a latitude and a longitude."""
+    expressions = rule.expressions if rule else ()
+    nodes = [node for node, _ in tree.walk(filter)]
+    nodes += (node.predicate for node in walk(*expressions) if isinstance(node, Placed))
+    pairs = [(node.latitude, node.longitude) for node in nodes if isinstance(node, tree.CoordinatePredicate)]
+    return list(dict.fromkeys(pairs + position_names(*expressions)))
 
 
 def _elements_hint(operands: list[Node]) -> str:

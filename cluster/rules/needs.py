@@ -23,7 +23,7 @@ from cluster.language.expression import (
 )
 from cluster.language.fitting import Fit, Seen, misfits_of, operand_kinds
 from cluster.language.normal import ANY_KIND, BOOL, NUMBER, STRING
-from cluster.language.tree import KindTest, Membership, attributes_of
+from cluster.language.tree import HasPosition, KindTest, Membership, attributes_of
 from cluster.language.variables import ContextName
 from cluster.rules.compiled import RowMemory
 from cluster.rules.durations import SECOND
@@ -74,6 +74,8 @@ def _reads(node: Node, kinds: int) -> Iterator[tuple[str, int]]:
             yield from ((node.latitude, NUMBER), (node.longitude, NUMBER))
         case Placed(KindTest() as test):
             yield test.attribute, ANY_KIND if test.kind == "missing" else VALUE
+        case Placed(HasPosition() as pair):  # it is false for a reading without numbers, which the rule thus uses
+            yield from ((pair.latitude, ANY_KIND), (pair.longitude, ANY_KIND))
         case Placed():
             yield from ((name, NUMBER) for name in sorted(attributes_of(node.predicate)))
         case HowMany():

@@ -24,7 +24,7 @@ from cluster.language.terms import term_of
 from cluster.language.tree import Scalar, Tree
 from cluster.output.evaluate import doubles_around
 from cluster.spark.attributes import all_of, any_of
-from cluster.spark.places import inside
+from cluster.spark.places import has_position, inside
 from cluster.spark.terms import each_sql, value_sql
 from cluster.wire.reserved import RECORD_ATTRIBUTES
 from cluster.wire.results import DERIVED_ATTRIBUTE, NAME_ATTRIBUTE, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, SHARED_PREFIX
@@ -74,6 +74,8 @@ def truth(node: Tree, rows: DataFrame) -> Column:
         return ~truth(node.operand, rows)
     if isinstance(node, tree.IsNotTrue):
         return ~_is_true(truth(node.operand, rows))
+    if isinstance(node, tree.HasPosition):
+        return has_position(node.latitude, node.longitude)
     if isinstance(node, tree.GeoPredicate):
         return inside(node, rows)
     if not tree.is_term(node.attribute):

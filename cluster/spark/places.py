@@ -14,7 +14,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from cluster.language.evaluate import is_inside
-from cluster.language.geo import EARTH_RADIUS_METRES
+from cluster.language.geo import EARTH_RADIUS_METRES, is_fix
 from cluster.language.polygon import RELATIVE_ERROR, UNDERFLOW, area_of, read_wkt
 from cluster.language.tree import GeoPredicate, NearPoint, WithinBox
 from cluster.spark.attributes import sent_number
@@ -41,6 +41,11 @@ def inside(predicate: GeoPredicate, rows: DataFrame) -> Column:
             accepted = [one for one in close if is_inside(predicate, *one)]
             contains = F.when(is_close, F.array_contains(_constant(accepted, 2), pair)).otherwise(contains)
     return F.when(y.isNotNull() & x.isNotNull() & ~F.isnan(y) & ~F.isnan(x), is_valid & contains)
+
+
+def has_position(latitude: str, longitude: str) -> Column:
+    """Return whether two attributes are a position. The result is never null."""
+    return F.coalesce(_is_position(sent_number(latitude), sent_number(longitude)), F.lit(False))
 
 
 def position(latitude: str, longitude: str) -> tuple[Column, Column]:
@@ -71,8 +76,8 @@ def _is_place(y: Column, x: Column) -> Column:
 
 
 def _is_position(y: Column, x: Column) -> Column:
-    """The Spark version of `geo.is_position`."""
-    return _is_place(y, x) & ((y != 0) | (x != 0))
+    holds: Column = is_fix(F.abs(y), F.abs(x))
+    return holds
 
 
 def _haversine(y: Column, x: Column, to_y: Column, to_x: Column) -> Column:

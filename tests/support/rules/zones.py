@@ -12,6 +12,7 @@ YARD, TOWN, PORT = square("yard", 10, 10, limit=30), square("town", 9, 9, 3), sq
 IN_YARD, IN_TOWN, IN_PORT = {"lat": 10.5, "lon": 10.5}, {"lat": 9.5, "lon": 9.5}, {"lat": 20.5, "lon": 20.5}
 OUTSIDE = {"lat": 50, "lon": 50}
 NO_FIXES = [{"lat": 0, "lon": 0.0}, {"lat": 91, "lon": 181}, {"lat": None, "lon": None}, {"lat": 10.5}]
+NO_FIXES += [{"lat": 5.3e-6, "lon": 1.07e-5}, {"lat": -90, "lon": -180}]
 
 
 def watching(*zones, rest="per van"):

@@ -38,6 +38,15 @@ def test_a_lost_fix_is_skipped_and_counted(test, lost):
     assert rule.skips.latest.detail.endswith("which is no position")
 
 
+@pytest.mark.parametrize("lost", [*NO_FIXES, {}])
+def test_has_position_raises_an_alarm_for_a_lost_fix(lost):
+    assert results("when not has_position(lat, lon)", IN_YARD, lost, OUTSIDE) == ["entered #1", "left #2"]
+
+
+def test_a_fixed_point_may_be_where_a_lost_fix_is():
+    assert results("only distance(lat, lon, -90, -180) > distance(lat, lon, 0.0001, 0)", IN_YARD) == ["reading #0"]
+
+
 def test_a_plain_filter_and_a_plain_comparison_still_see_the_numbers():
     assert parse("near(lat, lon, 0, 0, 10)").matches({"lat": 0, "lon": 0})
     assert parse("not near(lat, lon, 10, 10, 10)").matches({"lat": 91, "lon": 181})

@@ -12,7 +12,7 @@ from cluster.client import Notification
 from cluster.language.filter import Filter
 from cluster.language.geo import is_position
 from cluster.language.inputs import among, tree_inputs
-from cluster.language.tree import GeoPredicate, walk
+from cluster.language.tree import CoordinatePredicate, walk
 from cluster.readings.reading import ReadingColumns
 
 
@@ -27,7 +27,7 @@ class DeviceStates:
     def __init__(self, filter: Filter, per: str, names: ReadingColumns) -> None:
         self._filter, self._per, self._clocks = filter, per, TrackerClocks(names)
         self._inputs = tree_inputs(filter.tree)
-        pairs = {(one.latitude, one.longitude) for one, _ in walk(filter.tree) if isinstance(one, GeoPredicate)}
+        pairs = {(one.latitude, one.longitude) for one, _ in walk(filter.tree) if isinstance(one, CoordinatePredicate)}
         if self._inputs & {names.latitude, names.longitude}:
             pairs.add((names.latitude, names.longitude))
         self._inputs = self._inputs.union(*pairs)
