@@ -19,7 +19,8 @@ from cluster.payloads.decoded import DecodedReadings, UndecodableError, Value
 from cluster.payloads.devices import DeviceTable
 from cluster.payloads.flattening import Collector, named_values
 from cluster.payloads.mapping import child, envelope_position, envelope_times, value_at, values_at
-from cluster.payloads.positions import ABSENT, COORDINATES, unread_position
+from cluster.payloads.positions import ABSENT, COORDINATES, REMEMBERED, unread_position
+from cluster.payloads.remembered import is_remembered
 from cluster.payloads.rules import TopicMeaning
 from cluster.payloads.senml import is_pack, resolve_pack
 from cluster.payloads.sparkplug import is_sparkplug_topic
@@ -128,7 +129,8 @@ def add_envelope(collector: Collector, document: Any, content: Any, meaning: Top
     is_configured = meaning.mapping is not None and meaning.mapping.position is not None
     if pair := envelope_position(document, content):
         copies += zip(pair.paths, pair.paths, pair.values, strict=True)
-        if not (problem := pair.problem()):
+        problem = REMEMBERED if is_remembered(document, pair.paths[0], pair.values) else pair.problem()
+        if not problem:
             copies += zip(COORDINATES, pair.paths, pair.values, strict=True)
         elif not is_configured:
             collector.skip(pair.paths[0], problem)
@@ -165,6 +167,9 @@ def configured_position(
 
     pairs = sources.pairs(lookup)
     pair = first = next(pairs, None)
+    if pair and sources.is_stale(document, pair.paths[0], pair.values):  # the device has sent positions before
+        collector.skip(*(unread_position(content) or (pair.paths[0], REMEMBERED)))
+        return
     sends_none = sources.registered and (pair is None or pair.paths[0].startswith(sources.registered))
     if sends_none and meaning.root and (unread := unread_position(content)):
         collector.skip(*unread)

@@ -96,6 +96,8 @@ class ValueMapping:
         for path in self.sources[name]:
             for value in values_at(path, levels, document, found, own):
                 converted = None if value is None else self.converted(name, value, path)
+                if self.position and self.position.is_stale(document, path, [converted]):  # such as an altitude
+                    continue
                 if converted is not None and (name not in self._numeric or type(converted) in (int, float)):
                     yield path, converted
 

@@ -13,10 +13,12 @@ from typing import Any, Final, NamedTuple
 
 from cluster.language.geo import is_place, is_position
 from cluster.payloads.degrees import degrees_of, pair_in
+from cluster.payloads.remembered import SAVED_LOCATION, is_remembered
 
 COORDINATES: Final = ("lat", "lon")
 UNUSABLE: Final = "an unusable position: "
 """The start of the reason for which a position is skipped. Reasons omit the coordinates, because they are logged."""
+REMEMBERED: Final = f"{UNUSABLE}{SAVED_LOCATION[:-1]!a} is from an earlier uplink; the decoded payload has no fix"
 ABSENT: Final = object()
 
 _COORDINATE_NAME = re.compile(r"lat(?:itude?)?|lon(?:gitude?|g)?|lng", re.IGNORECASE)
@@ -42,11 +44,14 @@ class Pair(NamedTuple):
             return ""
         if lat is ABSENT or lon is ABSENT:
             cause = f"lacks the {'latitude' if lat is ABSENT else 'longitude'}"
-        elif lat is None or lon is None or lat == lon == 0:
-            cause = f"is {'0, 0' if lat == lon == 0 else 'null'}, which means that there is no fix"
+        elif lat is None or lon is None:
+            cause = "is null, which means that there is no fix"
         elif not self.has_numbers:
             is_one_field = self.paths[0] == self.paths[1]
             cause = 'is neither "lat,lon" nor a GeoJSON point' if is_one_field else "is not two numbers"
+        elif is_place(lat, lon):
+            marker = "a corner of the range" if abs(lat) == 90 else "0, 0 or close to it"
+            cause = f"is {marker}, which means that there is no fix"
         elif _FRACTIONAL in self.values:
             cause = "is not two whole numbers, which `units_per_degree` needs; it may be in degrees already"
         elif is_place(lon, lat):
@@ -80,6 +85,8 @@ class PositionSources:
         self.registered = registered
         self._units = units_per_degree
         lats, lons = (paths.get(name) or [name] for name in COORDINATES)
+        self._wants_remembered = not registered and any(path.startswith(SAVED_LOCATION) for path in lats)
+        """Whether the user, and not a preset, has named the server's saved location, as for a fixed sensor."""
         self._whole = set(lats) & set(lons)
         by_lat, by_lon = self._by_stem(lats), self._by_stem(lons)
         sources = [(group, by_lon[stem]) for stem, group in by_lat.items() if stem in by_lon]
@@ -125,6 +132,10 @@ class PositionSources:
                 if (lat and "lat" in self.names) or (lon and "lon" in self.names):
                     lat, lon = lat or (lats[0], ABSENT), lon or (lons[0], ABSENT)
                     yield Pair((lat[0], lon[0]), (lat[1], lon[1]))
+
+    def is_stale(self, document: Any, path: str, values: Sequence[Any]) -> bool:
+        """Return whether the values at a path must not be copied, because they come from an earlier message."""
+        return not self._wants_remembered and is_remembered(document, path, values)
 
     def is_usable(self, pair: Pair) -> bool:
         """Return whether to copy a pair. A rule with one coordinate also copies it if the message has no other."""

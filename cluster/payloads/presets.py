@@ -6,6 +6,8 @@ and `pm10` and `pm25` for particulate sensors. A gateway's position is never use
 
 from typing import Final, NamedTuple
 
+from cluster.payloads.remembered import SAVED_LOCATION
+
 
 class Preset(NamedTuple):
     """One topic pattern of a preset. The fields have the same meaning as in `PayloadRule`."""
@@ -61,7 +63,7 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
             {
                 "station": ["device", "end_device_ids.device_id"],
                 "time": ["received_at", "uplink_message.received_at"],
-                **_position("", "gps_1.", "uplink_message.locations.frm-payload.", "uplink_message.locations.user."),
+                **_position("", "gps_1.", SAVED_LOCATION, "uplink_message.locations.user."),
                 "rssi": ["uplink_message.rx_metadata.0.rssi"],
                 "snr": ["uplink_message.rx_metadata.0.snr"],
             },

@@ -24,6 +24,8 @@ def uplink(decoded, **locations):
     return {"uplink_message": {"decoded_payload": decoded, "locations": {"user": REGISTERED, **locations}}}
 
 
+SAVED, SAVED_PATH = {"frm-payload": FIX | {"altitude": 12}}, "uplink_message.locations.frm-payload"
+DECODED = {"root": "uplink_message.decoded_payload"}
 OWN, FIELD = paths("lat", "lon"), paths("p", "p")
 
 
@@ -58,6 +60,8 @@ def placed(payload, rule):
         ({"position.latitude": 60.17, "position.longitude": 24.94}, paths("position.latitude", "position.longitude")),
         (uplink(FIX | {"lon": "ON"}), TTS),  # Dragino's flag for the LED
         (uplink({"latitudeDeg": 60.17, "longitudeDeg": 24.94}, **{"frm-payload": FIX}), TTS),
+        (uplink({"gps_2": FIX}, **SAVED), TTS),
+        (uplink({"battery": 3.6}, **SAVED), TTS | paths(f"{SAVED_PATH}.latitude", f"{SAVED_PATH}.longitude")),
         (uplink({"gps": FIX}), TTS | paths("gps.latitude", "gps.longitude")),
         (uplink({"latency": 3, "flat": 1}, user=FIX), TTS),
         (uplink({"ping_lat": 3, "modem": {"avgLat": 20}}, user=FIX), TTS),
@@ -85,6 +89,13 @@ def test_a_position_is_read(payload, rule, split):
         ({"p": "0.000000,0.000000"}, FIELD, "is 0, 0"),
         (uplink({"latitude": 60.17, "longitude": 181}), TTS, "out of range"),
         (uplink({"latitude": 0, "longitude": 0}, **{"frm-payload": FIX}), TTS, "is 0, 0"),
+        (uplink({"latitude": 5.3e-6, "longitude": 1.07e-5}), TTS, "is 0, 0 or close to it"),
+        ({"y": -90, "x": -180}, paths("y", "x"), "is a corner of the range"),
+        (uplink({"fixFailed": True}, **SAVED), TTS, "from an earlier uplink"),
+        (uplink({"battery": 3.6, "north": 60.17}, **SAVED), TTS, "from an earlier uplink"),
+        (uplink({"gps": REGISTERED}, **SAVED), TTS, "does not read 'gps.latitude'"),
+        (uplink({"cached": {"latitudeDeg": 60.17, "longitudeDeg": 24.94}}, **SAVED), TTS, "does not read 'cached"),
+        ({"uplink_message": {"decoded_payload": {"battery": 3.6}, "locations": SAVED}}, DECODED, "earlier uplink"),
         (uplink({"latitude": None, "longitude": None}), TTS, "is null"),
         (uplink({"gps": FIX}), TTS, "does not read 'gps.latitude'"),
         (uplink({"gnss_lat": 60.17, "gnss_lng": 24.94}), TTS, "does not read 'gnss_lat'"),
@@ -116,6 +127,12 @@ def test_an_unusable_position_is_reported(payload, rule, cause, split):
 def test_a_lone_coordinate_is_reported_and_not_copied(payload, rule, expected, split):
     position, (problem,) = placed(payload, rule | {"split": split})
     assert (position, "lacks the" in problem) == (expected, True)
+
+
+@pytest.mark.parametrize(("decoded", "altitude"), [({"battery": 3.6}, None), (FIX | {"height": 12}, 12)])
+def test_a_remembered_altitude_is_not_copied(decoded, altitude):
+    reader = PayloadReader((PayloadRule("#", **TTS),))
+    assert reader.attributes("t", json.dumps(uplink(decoded, **SAVED)).encode()).get("altitude") == altitude
 
 
 def test_the_next_listed_source_replaces_both_coordinates():
