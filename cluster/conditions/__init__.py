@@ -7,6 +7,7 @@
     parts        names the parts of a condition that is divided by key
     placement    validates a report that is placed on gateways
     runner       the internal client that runs one condition in a connection point
+    instances    builds the publisher instance ids of results, which contain the generation
     alarms       identifies an alarm by its condition, typed key and kind
     mutes        decides which alarms a mute covers
     subjects     works out from a rule what its alarms are about

@@ -1,7 +1,8 @@
 """Mutants that lose, duplicate or misroute the results of defined conditions; see `mutants.py`."""
 
+from cluster.conditions.instances import new_instance
 from cluster.conditions.publication import ResultWriter
-from cluster.conditions.runner import ConditionRunner, new_instance
+from cluster.conditions.runner import ConditionRunner
 from cluster.connection_point.conditions.running import RunningConditions
 from cluster.connection_point.delivery import notification_intake
 from cluster.connection_point.retained.store import RetainedStore

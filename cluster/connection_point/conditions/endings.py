@@ -7,8 +7,9 @@ publisher instance and sequence numbers from them, so that ends which are repeat
 
 from functools import partial
 
+from cluster.conditions.instances import ending_instance
 from cluster.conditions.publication import ending_of
-from cluster.conditions.runner import FRAME_RESULTS, ending_instance
+from cluster.conditions.runner import FRAME_RESULTS
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.retained.store import RetainedStore
 from cluster.connection_point.state.clock import Clock

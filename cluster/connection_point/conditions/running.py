@@ -10,9 +10,10 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from cluster.conditions.definition import UNRESTRICTED
+from cluster.conditions.instances import generation_of, new_instance
 from cluster.conditions.parts import part_ids, part_of
 from cluster.conditions.publication import ResultLimits
-from cluster.conditions.runner import ConditionRunner, generation_of, new_instance
+from cluster.conditions.runner import ConditionRunner
 from cluster.config import Config
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.conditions.edits import ConditionEdits, update_runner

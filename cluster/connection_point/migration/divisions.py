@@ -21,6 +21,7 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
+from cluster.conditions.instances import generation_of, part_instance
 from cluster.conditions.parts import (
     NUMBERS_APART,
     first_buckets,
@@ -29,7 +30,6 @@ from cluster.conditions.parts import (
     parts_of,
     why_undivided,
 )
-from cluster.conditions.runner import generation_of, part_instance
 from cluster.connection_point.durable.reservations import RESERVED
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.journal import Recovered, SaveRule

@@ -24,8 +24,9 @@ import numpy as np
 from msgspec.structs import replace
 
 from cluster.conditions.asking import accepted_tree, asks_for, is_unasked_change
+from cluster.conditions.instances import generation_of
 from cluster.conditions.placement import report_id
-from cluster.conditions.runner import OF_RESULTS, generation_of
+from cluster.conditions.runner import OF_RESULTS
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.state.records import Session

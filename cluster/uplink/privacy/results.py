@@ -12,7 +12,7 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from cluster.conditions.runner import generation_of
+from cluster.conditions.instances import generation_of
 from cluster.config import Config
 from cluster.errors import FilterError
 from cluster.language.covering import covers

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from actors.services.ngsi.storage import WRITER
-from cluster.conditions.runner import new_instance
+from cluster.conditions.instances import new_instance
 from cluster.config import config_from
 from cluster.errors import ConfigError
 from cluster.language.filter import parse
