@@ -2,6 +2,9 @@
 
 `MuteState` decides whether an alarm is muted, for the console, sinks and phones. It considers what the alarm is about,
 not which reading raised it, and when the alarm happened, not when a sink gets to it.
+
+A mute ends with its condition. It still applies to the alarms that the removed condition has raised, because a sink
+learns of their ends only later, and would send them all if the mute were simply deleted.
 """
 
 from collections.abc import Mapping
@@ -50,6 +53,22 @@ class Mute(msgspec.Struct, frozen=True):
     """Whether 28 and "28" are different devices. They always are for a restricted user."""
     login: MuteLogin | None = None
     """None in the mutes of releases up to 0.19."""
+    last_generation: int | None = None
+    """None while the condition exists. After its removal, a later condition of this name has a higher generation."""
+
+    def is_in_force(self, now_s: float) -> bool:
+        return self.until_s > now_s and self.last_generation is None
+
+    def applies_to_generation(self, generation: int | None) -> bool:
+        if self.last_generation is None:
+            return True
+        return generation is not None and generation <= self.last_generation
+
+    def replaces(self, former: Mute) -> bool:
+        """Return whether both mutes have the same target, and were set under the same permission."""
+        if (self.condition, self.scope, self.device.keys()) != (former.condition, former.scope, former.device.keys()):
+            return False
+        return has_values(former.device, self.device, exact=self.exact or self.scope != "all")
 
     def covers(self, attributes: Mapping[str, Any], subject: Subject = (), device_key: str = "") -> bool:
         """Return whether the mute applies to the alarm with these attributes, whatever the time.
@@ -100,21 +119,44 @@ class MuteState(msgspec.Struct):
     device_key: str = ""
 
     def in_force(self, now_s: float) -> list[Mute]:
+        return [one for one in self.mutes if one.is_in_force(now_s)]
+
+    def unexpired(self, now_s: float) -> list[Mute]:
+        """Return the mutes in force, and those that would be if their condition had not been removed."""
         return [one for one in self.mutes if one.until_s > now_s]
 
-    def covering(self, start: Mapping[str, Any], since_s: float, subject: Subject = ()) -> list[Mute]:
-        """Return an alarm's mutes that had not ended by `since_s`. Only the rule of a sink needs a `subject`."""
+    def of_condition(self, name: str, now_s: float) -> list[Mute]:
+        """Return the mutes that name a condition, and those for all conditions and all devices."""
+        return [one for one in self.in_force(now_s) if one.condition == name or not (one.condition or one.device)]
+
+    def condition_until(self, name: str, scope: str, now_s: float) -> float | None:
+        """Return until when all alarms of a condition are muted, or None. `scope` is the condition's."""
+        whole = (one for one in self.of_condition(name, now_s) if not one.device and one.scope in ("all", scope))
+        return max((one.until_s for one in whole), default=None)
+
+    def covering(
+        self, start: Mapping[str, Any], since_s: float, subject: Subject = (), generation: int | None = None
+    ) -> list[Mute]:
+        """Return an alarm's mutes that had not ended by `since_s`.
+
+        Args:
+            subject: Only the rule of a sink needs it.
+            generation: That of the condition which has raised the alarm, if it may have been removed since.
+        """
         subject = subject or self.subjects.get(start.get(NAME_ATTRIBUTE, ""), ())
-        return [one for one in self.in_force(since_s) if one.covers(start, subject, self.device_key)]
+        candidates = (one for one in self.unexpired(since_s) if one.applies_to_generation(generation))
+        return [one for one in candidates if one.covers(start, subject, self.device_key)]
 
     def until(self, start: Mapping[str, Any], now_s: float) -> float | None:
         """Return when an alarm's last mute ends, or None if the alarm is not muted."""
         return max((one.until_s for one in self.covering(start, now_s)), default=None)
 
-    def was_muted(self, start: Mapping[str, Any], from_s: float, to_s: float, subject: Subject = ()) -> bool:
+    def was_muted(
+        self, start: Mapping[str, Any], from_s: float, to_s: float, subject: Subject = (), generation: int | None = None
+    ) -> bool:
         """Return whether an alarm was muted for a whole period, by one mute or by several that overlap."""
         reached_s = from_s
-        for one in sorted(self.covering(start, from_s, subject), key=lambda one: one.from_s):
+        for one in sorted(self.covering(start, from_s, subject, generation), key=lambda one: one.from_s):
             if one.from_s <= reached_s:
                 reached_s = max(reached_s, one.until_s)
         return reached_s > max(from_s, to_s)

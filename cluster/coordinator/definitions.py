@@ -14,6 +14,7 @@ from cluster.conditions.definition import AREAS_TOTAL_BYTES, UNRESTRICTED, area_
 from cluster.conditions.placement import check_place
 from cluster.config import Config
 from cluster.coordinator.divisions import parts_after
+from cluster.coordinator.mutes import end_orphaned_mutes
 from cluster.coordinator.stored_state import StoredState
 from cluster.errors import NotPermittedError, RefusedError
 from cluster.language.inputs import tree_inputs
@@ -163,6 +164,7 @@ class DefinitionList:
 
     def configure(self) -> None:
         """Synchronise the list with the configuration. Unchanged conditions keep their state."""
+        end_orphaned_mutes(self._stored)  # releases up to 0.26 kept them
         for former in list(self.by_name.values()):
             if former.kind == "configured" and former.name not in self.config.conditions:
                 self.discard(former.name)
@@ -239,8 +241,9 @@ class DefinitionList:
                 self._put(replace(condition, parts=parts))
 
     def discard(self, name: str) -> None:
-        """Remove a condition without checking permissions or dependents."""
+        """Remove a condition and end its mutes, without checking permissions or dependents."""
         del self.by_name[name]
+        end_orphaned_mutes(self._stored)
         self._stored.conditions_version += 1
 
     def _edit(self, wanted: Definition) -> None:

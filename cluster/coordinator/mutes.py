@@ -47,7 +47,7 @@ class MuteKeeper:
         if request.add is not None:
             self._add(request.add)
         elif request.remove is not None:
-            if all(one.id != request.remove or one.until_s <= request.at_s for one in stored.mutes):
+            if all(one.id != request.remove or not one.is_in_force(request.at_s) for one in stored.mutes):
                 raise RefusedError(
                     f"there is no mute {request.remove!r}; `kittiwake alarm mutes` lists them", code="unknown"
                 )
@@ -94,8 +94,9 @@ class MuteKeeper:
                 self._gate.install(stored.users)
             if not _is_allowed(new, new.login, self._gate):
                 raise RefusedError("this user's permission has just changed; log in again", code="mute")
-        mutes = [one for one in stored.mutes if one.until_s > new.from_s]
-        ended = sorted((one for one in stored.mutes if one.until_s <= new.from_s), key=lambda one: one.until_s)
+        others = [_superseded(one, new) for one in stored.mutes if one.id != new.id]  # a request can be repeated
+        mutes = [one for one in others if one.is_in_force(new.from_s)]
+        ended = sorted((one for one in others if not one.is_in_force(new.from_s)), key=_known_in_force_s)
         restricted = [one.scope for one in mutes if one.scope != UNRESTRICTED]
         is_quota_used = len(restricted) >= MUTES_MAX / 2 or restricted.count(new.scope) >= SCOPE_MUTES_MAX
         if len(mutes) >= MUTES_MAX or (new.scope != UNRESTRICTED and is_quota_used):
@@ -103,6 +104,27 @@ class MuteKeeper:
                 "there are too many mutes; end some, or mute a condition instead of its devices", code="too_many"
             )
         stored.mutes = [*ended[-ENDED_KEPT:], *mutes, new]
+
+
+def _superseded(former: Mute, new: Mute) -> Mute:
+    """Return a mute as it is after a new one was set. A replaced mute ends when the new one begins, without a gap."""
+    is_replaced = former.is_in_force(new.from_s) and new.replaces(former)
+    return replace(former, until_s=new.from_s) if is_replaced else former
+
+
+def _known_in_force_s(ended: Mute) -> float:
+    """Return the latest time at which a mute is known to have been in force. That of a removal is not recorded."""
+    return ended.until_s if ended.last_generation is None else ended.from_s
+
+
+def end_orphaned_mutes(stored: StoredState) -> None:
+    """End the mutes whose condition no longer exists. Call it before a removal is persisted, so both are one write."""
+
+    def is_orphaned(mute: Mute) -> bool:
+        return bool(mute.condition) and mute.condition not in stored.conditions and mute.last_generation is None
+
+    version = stored.conditions_version
+    stored.mutes = [replace(one, last_generation=version) if is_orphaned(one) else one for one in stored.mutes]
 
 
 def revoke_mutes(stored: StoredState) -> list[str]:

@@ -83,7 +83,7 @@ class StoredState(msgspec.Struct, array_like=True):
     workers_by: str = ""
     """What has decided the number of workers: BY_REQUEST, BY_LOAD, or "" if the cluster does not scale by workers."""
     mutes: list[Mute] = []
-    """The mutes. Those that have ended are deleted when the next one is added."""
+    """The mutes, and the latest that have ended. Older ones are deleted when the next one is added."""
     held_alarms: dict[str, dict[str, HeldAlarm]] = {}
     """The muted alarms that each sink has yet to send, by the sink's client id and the alarm's name."""
     retired: list[RetiredDevice] = []

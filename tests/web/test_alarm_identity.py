@@ -48,8 +48,8 @@ async def test_the_commands_name_a_key_alike_and_with_its_type(tmp_path, monkeyp
     for name in ("arm", "disarm"):  # the command runs in a thread
         monkeypatch.setattr(f"actors.tools.commands.running.SignalHandlers.{name}", lambda _: None)
 
-    async def alarm(words):
-        words = ["alarm", *words.split(), "--config", str(fleet.broker.config.directory)]
+    async def alarm(words, command="alarm"):
+        words = [command, *words.split(), "--config", str(fleet.broker.config.directory)]
         return (await asyncio.to_thread(CliRunner().invoke, main, words, catch_exceptions=False)).output
 
     async with fleet_of(tmp_path, {"conditions": {"c": RULE}}) as fleet:
@@ -64,6 +64,11 @@ async def test_the_commands_name_a_key_alike_and_with_its_type(tmp_path, monkeyp
         assert "no active alarm for 'van=9'" in await alarm("acknowledge c van=9")
         for words in ("acknowledge c van=55 van=7", "mute van=55 van=7 --for 1h"):
             assert "'van' has several values" in await alarm(words)
+        await alarm("mute van=7 --condition c --for 1h")
+        assert "running, partly muted" in await alarm("list", "condition")
+        assert "for van=7 until" in await alarm("show c", "condition")
+        await alarm("mute --condition c --for 1h")
+        assert "running, muted until" in await alarm("list", "condition")
 
 
 @pytest.mark.slow

@@ -23,6 +23,7 @@ import msgspec
 from actors.services.sinks.alarms import AlarmSource, alarm_of, condition_of, effect_of
 from actors.services.sinks.consumer import SKIPPED, Consumer, Destination
 from cluster.client import Notification
+from cluster.conditions.instances import generation_of
 from cluster.conditions.mutes import CACHED_S, HeldAlarm, Mute, MuteState
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
@@ -138,9 +139,8 @@ class MutingDestination(Destination):
         """Return whether an earlier run may have sent the end that precedes this start at a change of severity."""
         if start.at > self._started_s or not effect_of(start).is_restated:
             return False
-        attributes = self._attributes(start)
-        was_held = self._state.was_muted(attributes, start.since or start.at, start.at, self._source.subject)
-        return not was_held and self._source.selects_other_severity(attributes)
+        was_held = self._was_muted_during(start, start.since or start.at, start.at)
+        return not was_held and self._source.selects_other_severity(self._attributes(start))
 
     async def _end_held(self, name: str, end: Notification) -> bool:
         """Send a held start if the alarm has outlasted its mutes, and return whether to withhold the end."""
@@ -159,11 +159,16 @@ class MutingDestination(Destination):
         """
         if not self._state.mutes:
             return False
-        attributes, periods = self._attributes(start), ((_accepted_s(start), _accepted_s(end)), (start.at, end.at))
-        return any(self._state.was_muted(attributes, *period, self._source.subject) for period in periods)
+        periods = (_accepted_s(start), _accepted_s(end)), (start.at, end.at)
+        return any(self._was_muted_during(start, *period) for period in periods)
+
+    def _was_muted_during(self, start: Notification, from_s: float, to_s: float) -> bool:
+        return self._state.was_muted(self._attributes(start), from_s, to_s, self._source.subject, _generation(start))
 
     def _mutes_of(self, start: Notification) -> list[Mute]:
-        return self._state.mutes and self._state.covering(self._attributes(start), time.time(), self._source.subject)
+        if not self._state.mutes:
+            return []
+        return self._state.covering(self._attributes(start), time.time(), self._source.subject, _generation(start))
 
     def _attributes(self, start: Notification) -> dict[str, Any]:
         """Return a start's attributes as a condition publishes them. A reading cannot pass for a muted condition."""
@@ -173,7 +178,7 @@ class MutingDestination(Destination):
         return start.attributes | fact_attributes(condition_of(start) or "", "", start._rule_facts)
 
     def _current_mutes(self) -> list[Mute]:
-        return self._state.in_force(time.time())
+        return self._state.unexpired(time.time())
 
     async def unmuted(self, starts: dict[str, Notification], sent: Container[str]) -> dict[str, Notification]:
         """Return the alarms that no mute covers, except the unsent ones that are still held."""
@@ -272,6 +277,11 @@ def _accepted_s(result: Notification) -> float:
     first_s = first_accepted_s(result.attributes, result.time)
     # The result of a timer or an edit repeats the stamp of an earlier reading.
     return result.time if first_s is None else max(first_s, min(result.at, result.time))
+
+
+def _generation(result: Notification) -> int | None:
+    """Return the generation of the condition that has published a result, or None if none of this cluster has."""
+    return generation_of(result.instance) if condition_of(result) else None
 
 
 def _start_of(held: HeldAlarm) -> Notification:

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import getpass
 import json
-import shlex
 import sys
 import time
 from datetime import date, datetime, timedelta
@@ -15,7 +14,7 @@ import msgspec
 
 from actors.broker.monitoring.text_table import table
 from actors.tools.commands.choosing import chosen_config
-from actors.tools.commands.condition import _attribute, _cell, _device
+from actors.tools.commands.condition import _arguments, _attribute, _cell, _device, _local_time
 from actors.tools.commands.duration import DurationType
 from actors.tools.commands.options import cluster_option, json_option
 from actors.tools.commands.running import run
@@ -132,6 +131,7 @@ def mute(
     """Mute the device with these attribute values, a condition, or one condition for one device.
 
     A muted alarm stays listed. Sinks that notify people send it when the mute ends, if it is still active.
+    The mute replaces an earlier one of the same device and condition, and ends if its condition is removed.
 
     truck=55 means the number if such a device or alarm is listed, and otherwise also the text, which is truck='"55"'.
 
@@ -241,13 +241,7 @@ def _print(rows: list[dict[str, Any]], columns: str, empty: str, as_json: bool) 
 
 def _text(column: str, value: Any) -> str:
     if column.endswith("_s"):
-        return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(value))
+        return _local_time(value)
     if column == "acknowledged":
         return ": ".join(filter(None, (value["by"], value["note"])))
-    return " ".join(_argument(*one) for one in value.items()) if column in ("device", "per") else str(value)
-
-
-def _argument(name: str, value: object) -> str:
-    """Return the NAME=VALUE that a command reads as this value, quoted for a shell."""
-    text = str(value) if _attribute(f"_={value}")[1] == value else json.dumps(value)
-    return f"{shlex.quote(name)}={shlex.quote(text)}"
+    return _arguments(value) if column in ("device", "per") else str(value)

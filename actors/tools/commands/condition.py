@@ -3,7 +3,9 @@
 import contextlib
 import json
 import re
-from typing import Any
+import shlex
+import time
+from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
@@ -13,9 +15,13 @@ from actors.tools.commands.choosing import chosen_config
 from actors.tools.commands.filter_argument import expand_zone_files
 from actors.tools.commands.options import cluster_option, json_option
 from actors.tools.commands.scale import ask
+from cluster.conditions.definition import scope_of
 from cluster.errors import KittiwakeError
 from cluster.rules.hints import subscription_hints
 from cluster.wire.results import PLACES, SEVERITIES
+
+if TYPE_CHECKING:
+    from cluster.admin import Admin
 
 _LONG_AREA = re.compile(r'(POLYGON \([^"]{40})[^"]{80,}')
 
@@ -62,8 +68,10 @@ def define(
         click.echo(f"warning: {defined['warning']}", err=True)
     known = None
     with contextlib.suppress(KittiwakeError):  # the condition is defined, so the command must not fail any more
-        known = [one["name"] for one in ask(config_path, lambda admin: admin.conditions())]
-    for hint in subscription_hints(filter, known):
+        known = {one["name"]: one for one in ask(config_path, _conditions_with_mutes)}
+    for mute in known[name]["mutes"] if known and name in known else ():
+        click.echo(f"warning: {name} is muted {_cell(_mute_text(mute))}", err=True)
+    for hint in subscription_hints(filter, None if known is None else list(known)):
         click.echo(f"warning: {hint}", err=True)
     click.echo(f"{name} runs at connection point {defined['connection_point']}")
     click.echo(f"its results: kittiwake sub \"condition == '{name}'\"")
@@ -73,18 +81,21 @@ def define(
 @json_option
 @cluster_option
 def list_conditions(config_path: str | None, as_json: bool) -> None:
-    """Show all conditions and the rules that subscribers share, and on how many cores each runs.
+    """Show all conditions and the rules that subscribers share, on how many cores each runs, and which are muted.
 
     \b
     kittiwake condition list
     """
-    conditions = ask(config_path, lambda admin: admin.conditions())
+    conditions = ask(config_path, _conditions_with_mutes)
     if as_json:
         click.echo(json.dumps(conditions, indent=2))
         return
     rows: list[tuple[str, ...]] = [("NAME", "STATE", "KIND", "USER", "OF", "RUNS ON", "FILTER AND RULE")]
     columns = "name", "state", "kind", "user", "of", "runs_on", "text"
-    shown = (one | {"runs_on": _runs_on(one), "text": _LONG_AREA.sub(r"\1...", one["text"])} for one in conditions)
+    shown = (
+        one | {"state": _state(one), "runs_on": _runs_on(one), "text": _LONG_AREA.sub(r"\1...", one["text"])}
+        for one in conditions
+    )
     rows += [tuple(_cell(one[key]) for key in columns) for one in shown]
     click.echo(table(rows) if conditions else "no condition is defined")
     for one in conditions:
@@ -100,17 +111,18 @@ def list_conditions(config_path: str | None, as_json: bool) -> None:
 @json_option
 @cluster_option
 def show(name: str, config_path: str | None, as_json: bool) -> None:
-    """Show the condition NAME: its input, where it runs or why it does not, and which conditions use its results.
+    """Show the condition NAME: its input and mutes, where it runs or why not, and which conditions use its results.
 
     \b
     kittiwake condition show centre
     """
-    known = {one["name"]: one for one in ask(config_path, lambda admin: admin.conditions())}
+    known = {one["name"]: one for one in ask(config_path, _conditions_with_mutes)}
     if name not in known:
         raise KittiwakeError(f"there is no condition {name!r}")
     details = known[name] | {"taken_by": [other for other, one in known.items() if name in one["of"]]}
     spread = [f"{one['share']:.0%} at connection point {one['connection_point']}" for one in details.get("spread", ())]
-    shown = details | {"spread": spread}
+    shown = details | {"state": _state(details), "spread": spread, "mutes": list(map(_mute_text, details["mutes"]))}
+    del shown["muted_until_s"]  # the state has it
     rows: list[tuple[str, ...]] = [(key.replace("_", " "), _cell(value)) for key, value in shown.items()]
     click.echo(json.dumps(details, indent=2) if as_json else table(rows))
 
@@ -119,7 +131,7 @@ def show(name: str, config_path: str | None, as_json: bool) -> None:
 @click.argument("name")
 @cluster_option
 def remove(name: str, config_path: str | None) -> None:
-    """Remove the condition NAME, its state and its retained (valid) results.
+    """Remove the condition NAME, its state, its mutes and its retained (valid) results.
 
     \b
     kittiwake condition remove centre
@@ -155,6 +167,30 @@ def retire(device: tuple[str, ...], name: str, config_path: str | None) -> None:
     click.echo(f"retired in {rules} rule{'s' * (rules != 1)}" if rules else "removed from the list of devices")
 
 
+async def _conditions_with_mutes(admin: Admin) -> list[dict[str, Any]]:
+    """Return the conditions, each with its `mutes`, and with `muted_until_s` for a mute of all its alarms."""
+    conditions, muting, now_s = await admin.conditions(), await admin._mute_state(), time.time()
+    for one in conditions:
+        one["muted_until_s"] = muting.condition_until(one["name"], scope_of(one["receives"]), now_s)
+        one["mutes"] = msgspec.to_builtins(muting.of_condition(one["name"], now_s))
+    return conditions
+
+
+def _state(found: dict[str, Any]) -> str:
+    if found["muted_until_s"]:
+        return f"{found['state']}, muted until {_local_time(found['muted_until_s'])}"
+    return found["state"] + (", partly muted" if found["mutes"] else "")
+
+
+def _mute_text(mute: dict[str, Any]) -> str:
+    devices = f"for {_arguments(mute['device'])} " if mute["device"] else ""
+    return f"{devices}until {_local_time(mute['until_s'])} (mute {mute['id']})"
+
+
+def _local_time(unix_s: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(unix_s))
+
+
 def _runs_on(found: dict[str, Any]) -> str:
     cores = len(found["spread"])
     if cores and found["place"] == "gateways":
@@ -178,6 +214,15 @@ def _attribute(argument: str) -> tuple[str, bool | int | float | str]:
         return name, msgspec.json.decode(text, type=bool | int | float | str)
     except msgspec.DecodeError:
         return name, text
+
+
+def _arguments(device: dict[str, Any]) -> str:
+    """Return the NAME=VALUE arguments that `_device` reads as these values, quoted for a shell."""
+    arguments = []
+    for name, value in device.items():
+        text = str(value) if _attribute(f"_={value}")[1] == value else json.dumps(value)
+        arguments.append(f"{shlex.quote(name)}={shlex.quote(text)}")
+    return " ".join(arguments)
 
 
 def _cell(value: object) -> str:

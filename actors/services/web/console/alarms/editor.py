@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import math
+import time
 from collections.abc import Awaitable, Callable
 from typing import Annotated, Final
 
@@ -11,7 +12,7 @@ import yaml
 
 from actors.services.web.console.access import Caller, Forbidden, Unavailable
 from actors.services.web.console.alarms.changes import Changes, answer_in_time
-from actors.services.web.console.alarms.muting import MuteRights
+from actors.services.web.console.alarms.muting import MuteRights, own_mutes
 from actors.services.web.console.alarms.trial import Trial
 from actors.services.web.console.requests import Body, Name, Route
 from actors.services.web.console.watch import ClusterWatch
@@ -19,10 +20,12 @@ from actors.services.web.site import Site
 from actors.services.web.zones import ConditionZones
 from cluster.admin import Admin
 from cluster.client import Client
-from cluster.conditions.definition import read_definition
+from cluster.conditions.definition import read_definition, scope_of
+from cluster.conditions.mutes import MuteState
 from cluster.conditions.placement import check_place
 from cluster.conditions.recipients import sinks_of
 from cluster.errors import KittiwakeError, RefusedError
+from cluster.helpers.turns import in_turns
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import Definition
 from cluster.messages.documents import Document
@@ -43,6 +46,11 @@ class _Named(Body):
     name: Name
 
 
+class _Removed(_Named):
+    revision: Name | None = None
+    """That of the version which the user has seen."""
+
+
 class _Draft(_Named):
     text: str
     of: list[Name] = msgspec.field(default_factory=list)
@@ -61,7 +69,7 @@ class _Saved(_Draft):
 
 
 class ConditionEditor:
-    """`definitions` returns the conditions of all users."""
+    """`definitions` and `mutes` return those of all users."""
 
     def __init__(
         self,
@@ -69,6 +77,7 @@ class ConditionEditor:
         watch: ClusterWatch,
         changes: Changes,
         definitions: Callable[[], Awaitable[dict[str, Definition]]],
+        mutes: Callable[[], Awaitable[MuteState]],
         zones: ConditionZones,
     ) -> None:
         self._zones = zones
@@ -76,6 +85,7 @@ class ConditionEditor:
         self._watch = watch
         self._changes = changes
         self._definitions = definitions
+        self._mutes = mutes
         self._trial_users: dict[Trial, str] = {}
         """The user of each running trial."""
         self._hinting = asyncio.Lock()
@@ -86,18 +96,25 @@ class ConditionEditor:
             "condition-trial": Route(self._try, _Tried, for_all=True),
             "condition-trial-progress": Route(self._progress, for_all=True),
             "condition-save": Route(self._save, _Saved, for_all=True, changes=True, coordinator_logs=True),
-            "condition-remove": Route(self._remove, _Named, for_all=True, changes=True, coordinator_logs=True),
+            "condition-remove": Route(self._remove, _Removed, for_all=True, changes=True, coordinator_logs=True),
         }
 
     async def _conditions(self, caller: Caller, _: Body) -> Document:
         key, permission = ("conditions", caller.scope, self._changes.count), caller.permission
         found = await self._watch.answers.get(key, lambda: self._list_conditions(caller), CONDITIONS_FRESH_S)
-        mutable = MuteRights(permission).targets((await self._definitions()).values(), {})
+        definitions, muting, now_s = await self._definitions(), await self._mutes(), time.time()
+        mutable = MuteRights(permission).targets(definitions.values(), {})
         rows = [{name: one[name] for name in LISTED} for one in found if one["kind"] != "shared"]
+        async for row in in_turns(rows):
+            name = row["name"]
+            scope = scope_of(definitions[name].receives) if name in definitions else ""
+            row["muted_until_s"] = muting.condition_until(name, scope, now_s)
+            row["mutes"] = own_mutes(muting.of_condition(name, now_s), permission)
         await self._zones.refresh()
         return {
             "zones": [(name, one.digest) for name, one in self._zones.visible(permission, is_logged_in=True).items()],
             "conditions": [one | {"may_mute": one["name"] in mutable} for one in rows],
+            "may_acknowledge": permission.acknowledges,
             "prefix": f"{prefix_of(permission.user)}/" if permission.defines == "own" else "",
             "per": ", ".join(self._config.device_keys),
         }
@@ -194,7 +211,11 @@ class ConditionEditor:
         warning = saved.get("warning") if isinstance(saved, dict) else saved.warning
         return {"warning": warning} if warning else {}
 
-    async def _remove(self, caller: Caller, body: _Named) -> Document:
+    async def _remove(self, caller: Caller, body: _Removed) -> Document:
+        if body.revision is not None:
+            present = {one["name"]: one["revision"] for one in await self._list_conditions(caller)}
+            if present.get(body.name) != body.revision:
+                raise RefusedError(f"{body.name!r} was changed or removed since you opened it", code="changed")
         async with self._changes.applying(), self._definer(caller) as definer:
             await definer.undefine(body.name)
         return {}

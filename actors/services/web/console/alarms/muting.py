@@ -1,14 +1,19 @@
-"""Decides what a user may mute. A mute affects every sink, so a restricted user may mute only its own alarms."""
+"""Decides what a user may mute, and which mutes it sees.
+
+A mute affects every sink, so a restricted user may mute only its own alarms.
+"""
 
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from actors.services.web.console.alarms.rules import form_of
-from cluster.conditions.definition import UNRESTRICTED, per_attributes
+from cluster.conditions.definition import UNRESTRICTED, per_attributes, scope_of
+from cluster.conditions.mutes import Mute
 from cluster.language.holds import normal_matches
 from cluster.language.inputs import atom_inputs
 from cluster.language.normal import NormalForm, OneOf
 from cluster.messages import Definition
+from cluster.messages.documents import Document
 from cluster.rules.keys import MAX_KEY_PARTS
 from cluster.users.permission import Permission
 from cluster.users.result_grants import ResultGrants
@@ -66,6 +71,17 @@ def _names_one_tenant(form: NormalForm) -> bool:
     general = NAME_ATTRIBUTE, SCOPE_ATTRIBUTE
     tests = {tuple(one for one in atoms if getattr(one, "attribute", "") not in general) for atoms in form} - {()}
     return len(tests) == 1 and not any(isinstance(one, OneOf) and len(one.values) > 1 for one in tests.pop())
+
+
+def own_mutes(mutes: Iterable[Mute], permission: Permission) -> list[Document]:
+    """Return those of the mutes that a user may list and end, as the page shows them."""
+    scope = scope_of(permission.receives)
+    return [_shown(one) for one in mutes if permission.unrestricted_receive or one.scope == scope]
+
+
+def _shown(mute: Mute) -> Document:
+    shown = {name: getattr(mute, name) for name in ("id", "condition", "until_s", "by", "note")}
+    return shown | {"device": ", ".join(map(str, mute.device.values()))}
 
 
 def device_in(result: Mapping[str, Any]) -> dict[str, Any]:

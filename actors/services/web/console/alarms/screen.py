@@ -23,12 +23,12 @@ from actors.services.web.console.alarms import history, past
 from actors.services.web.console.alarms.acknowledgements import Acknowledgements, Records, visible
 from actors.services.web.console.alarms.changes import Changes, answer_in_time
 from actors.services.web.console.alarms.editor import ConditionEditor
-from actors.services.web.console.alarms.muting import MuteRights, device_in
+from actors.services.web.console.alarms.muting import MuteRights, device_in, own_mutes
 from actors.services.web.console.alarms.records import RecordStore
 from actors.services.web.console.alarms.rules import parsed, rule_text, tested_by, thresholds_of, values_of
 from actors.services.web.console.alarms.selections import Selections
 from actors.services.web.console.alarms.trial import KEY_CHARACTERS
-from actors.services.web.console.devices.screen import DeviceAlarm, DeviceAlarms, DevicesScreen
+from actors.services.web.console.devices.screen import DeviceAlarm, DeviceAlarms, DevicesScreen, DeviceValues
 from actors.services.web.console.requests import Body, Name, Route
 from actors.services.web.console.sharing import UserViews
 from actors.services.web.console.watch import ClusterWatch
@@ -37,7 +37,7 @@ from actors.services.web.site import Site
 from actors.services.web.zones import ConditionZones, place_of, values_beside
 from cluster.conditions.alarms import severity_rank
 from cluster.conditions.definition import per_attributes, scope_of
-from cluster.conditions.mutes import Mute, MuteLogin, MuteState, has_values
+from cluster.conditions.mutes import MuteLogin, MuteState, has_values
 from cluster.errors import FilterError, KittiwakeError, RefusedError, RejectedError
 from cluster.helpers.turns import in_turns
 from cluster.messages import Definition
@@ -129,7 +129,7 @@ class AlarmsScreen:
             "alarm-mute": Route(self._mute, _Muted, for_all=True, changes=True),
             "alarm-unmute": Route(self._unmute, _Unmuted, for_all=True, changes=True),
             "alarm-acknowledge": Route(self._acknowledge, _Acknowledged, for_all=True, changes=True),
-            **ConditionEditor(site, watch, self._changes, self._definitions, zones).routes,
+            **ConditionEditor(site, watch, self._changes, self._definitions, self._mutes, zones).routes,
         }
 
     async def run(self, *, records: bool = True) -> None:
@@ -213,7 +213,7 @@ class AlarmsScreen:
             "note": note,
             "may_acknowledge": permission.acknowledges,
             "may_mute": device is not None and bool(rights.targets(definitions.values(), device)),
-            "mutes": [_shown_mute(one) for one in mutes if _is_own(one, caller)],
+            "mutes": own_mutes(mutes, permission),
             "zones": [(name, one.digest) for name, one in zones.items()] if position else [],
             "position": position,
             "thresholds": [each for one in readable for each in thresholds_of(one, last_values)],
@@ -224,13 +224,15 @@ class AlarmsScreen:
         found: dict[str, list[DeviceAlarm]] = {}
         if self._devices and (starts := list(active)):
             keys = [self._device_key(one.attributes()) async for one in in_turns(starts)]
-            names, definitions = await asyncio.gather(
-                self._devices.names_of(caller, keys), self._definitions_if_known()
+            names, definitions, muting = await asyncio.gather(
+                self._devices.names_of(caller, keys), self._definitions_if_known(), self._mutes_if_known()
             )
             tested = {name: tested_by(one) for name, one in definitions.items()}
             async for one, name in in_turns(zip(starts, names, strict=True)):
                 if name is not None:
-                    alarm = DeviceAlarm(_severity(one, definitions), one.condition, tested.get(one.condition, ()))
+                    is_muted = bool(muting.mutes) and muting.until(one.attributes(), time.time()) is not None
+                    severity = _severity(one, definitions)
+                    alarm = DeviceAlarm(severity, one.condition, tested.get(one.condition, ()), is_muted)
                     bisect.insort(found.setdefault(name, []), alarm, key=lambda each: -severity_rank(each.severity))
         return found, STATE_NOTES[state]
 
@@ -313,7 +315,7 @@ class AlarmsScreen:
                 "silent": start.kind == "silent",
                 "since_s": start.since_s if start.what != "left" else None,
                 "values": values_of(attributes, condition, omitted) if shows_values else (),
-                "current": values_of(device.values, condition, omitted) if device and shows_values else None,
+                "current": values_of(_newest(start, device), condition, omitted) if device and shows_values else None,
                 "acknowledged": ack and {"by": ack.by, "at_s": ack.at_s, "note": ack.note},
             }
             rows.append(row)
@@ -377,6 +379,12 @@ class AlarmsScreen:
         ask = self._watch.admin()._mute_state
         return await self._watch.answers.get(("mutes", self._changes.count), ask, ALARMS_FRESH_S)
 
+    async def _mutes_if_known(self) -> MuteState:
+        with contextlib.suppress(KittiwakeError, TimeoutError):
+            async with asyncio.timeout(DETAILS_S):
+                return await self._mutes()
+        return MuteState()
+
     async def _other_keys(self, caller: Caller, condition: str, device: Document) -> dict[str, Document]:
         """Return the conditions' keys that only this device has, if a fallback such as its topic names it."""
         if not (self._devices and device) or self._config.device_keys[-1] in device:
@@ -418,12 +426,19 @@ class AlarmsScreen:
         login = caller.session and MuteLogin(caller.name, permission.identity, caller.session.login.guest)
         terms |= {"exact": is_alarm, "login": login}
         async with self._changes.applying():
-            await asyncio.gather(*(mute(*one, **terms) for one in targets.items()))
+            outcomes = await asyncio.gather(*(mute(*one, **terms) for one in targets.items()), return_exceptions=True)
+        errors = [one for one in outcomes if isinstance(one, BaseException)]
+        if errors and len(errors) < len(outcomes) and isinstance(errors[0], KittiwakeError):
+            done = f"only {len(outcomes) - len(errors)} of the device's {len(outcomes)} mutes were set"
+            raise RejectedError(f"{done}: {errors[0]}") from errors[0]
+        if errors:
+            raise errors[0]
         return {}
 
     async def _unmute(self, caller: Caller, body: _Unmuted) -> Document:
         _check_right(caller)
-        if not any(one.id == body.id and _is_own(one, caller) for one in (await self._mutes()).in_force(time.time())):
+        mutes = own_mutes((await self._mutes()).in_force(time.time()), caller.permission)
+        if all(one["id"] != body.id for one in mutes):
             raise RejectedError("this mute has already ended")  # another tenant's mute gets the same answer
         async with self._changes.applying():
             await self._watch.admin().unmute(body.id)
@@ -466,6 +481,13 @@ def _severity(start: AlarmResult, definitions: dict[str, Definition]) -> str:
     return SEVERITIES[severity_rank(severity)]
 
 
+def _newest(start: AlarmResult, device: DeviceValues) -> dict[str, Any]:
+    """Return a device's newest values. An alarm arrives at once, but its reading reaches the device list later."""
+    if device.seen_s >= min(start.at_s, start.accepted_s):
+        return device.values
+    return device.values | start.attributes()
+
+
 def _matches_search(
     start: AlarmResult, search: str, device: dict[str, Any] | None, definitions: dict[str, Definition]
 ) -> bool:
@@ -474,12 +496,3 @@ def _matches_search(
     if device is None or not (has_text or (search in SEVERITIES and search == _severity(start, definitions))):
         return False
     return not device or (bool(start.key) and has_values(start.attributes(), device))
-
-
-def _is_own(mute: Mute, caller: Caller) -> bool:
-    return caller.permission.unrestricted_receive or mute.scope == scope_of(caller.permission.receives)
-
-
-def _shown_mute(mute: Mute) -> Document:
-    shown = {name: getattr(mute, name) for name in ("id", "condition", "until_s", "by", "note")}
-    return shown | {"device": ", ".join(map(str, mute.device.values()))}

@@ -106,6 +106,7 @@ class DeviceAlarm(NamedTuple):
     severity: str
     condition: str
     tested: Sequence[str]  # the attributes that its rule tests
+    is_muted: bool
 
 
 type DeviceAlarms = tuple[dict[str, list[DeviceAlarm]], str]
@@ -116,6 +117,7 @@ class DeviceValues(NamedTuple):
     name: str
     values: dict[str, Value]
     position: tuple[float, float] | None
+    seen_s: float  # the time of its newest reading
 
 
 class _ChartKey(NamedTuple):
@@ -270,7 +272,7 @@ class DevicesScreen:
             values = {name: value for name, (value, at_s) in one.values.items() if at_s > since_s}
             fix = one.position(self._columns)
             return DeviceValues(
-                one.name, values, (fix.latitude, fix.longitude) if fix and fix.seen_s > since_s else None
+                one.name, values, (fix.latitude, fix.longitude) if fix and fix.seen_s > since_s else None, one.seen_s
             )
 
         with contextlib.suppress(KittiwakeError, OSError):  # the Devices screen shows the reason
@@ -362,7 +364,10 @@ class DevicesScreen:
 
         def with_alarms(row: Document) -> Document:  # apart from the query, whose answer other users share
             own = alarms.get(row["name"], [])
-            first = [{"severity": one.severity, "condition": one.condition} for one in own[:ALARMS_LISTED]]
+            first = [
+                {"severity": one.severity, "condition": one.condition, "muted": one.is_muted}
+                for one in own[:ALARMS_LISTED]
+            ]
             return row | {"alarms": first, "alarm_count": len(own)}
 
         summary, listed, (alarms, alarms_note) = await asyncio.gather(

@@ -3,13 +3,12 @@
 import { html, nothing } from "../vendor/lit-html.js";
 import { link } from "./address.js";
 import { noteField, openDialog } from "./dialog.js";
-import { muteButton } from "./mutes.js";
+import { muteButton, mutedBadge } from "./mutes.js";
 import { ago, between, capital, clock, count, failureView, period, plural, severityView } from "./parts.js";
 import { Change, session } from "./session.js";
 
 /** A list that is held in place only grows, so it is sorted again at this length. */
 const HELD_MAX = 200;
-const OUTCOME_MS = 8000;
 
 /** @type {Map<string, Change & {condition: string}>} one for each alarm, so that a slow one does not swallow the next click */
 const acknowledging = new Map();
@@ -17,16 +16,15 @@ const acknowledging = new Map();
 const selected = new Set();
 /** @type {{request: string, rows: any[]}} the active alarms, as they were last drawn */
 let drawn = { request: "", rows: [] };
-let outcome = "";
 const selection = new Change("alarm-selection");
 
 const idOf = (/** @type {any} */ alarm) => String(alarm.id);
 const isNew = (/** @type {any} */ alarm) => !alarm.acknowledged && !alarm.gone && !alarm.ended_s;
 
-// The selection and the outcomes would be out of date on the next visit.
+// The selection and the failures would be out of date on the next visit.
 addEventListener("hashchange", () => {
   selected.clear();
-  [outcome, selection.failure] = ["", null];
+  selection.failure = null;
   for (const [id, { busy }] of acknowledging) if (!busy) acknowledging.delete(id);
 });
 
@@ -50,7 +48,7 @@ export function activeRows({ data, answered }) {
   return html`
     <ul class="rows alarm-rows">${steady(data.alarms, JSON.stringify(answered)).map((one) => alarmView(one, data.may_acknowledge))}</ul>
     <div class="stack outcomes">
-      ${failureView(selection)}${[...acknowledging.values()].map(refusalView)}${outcome ? html`<p class="answer good" role="status">${outcome}</p>` : nothing}
+      ${failureView(selection)}${[...acknowledging.values()].map(refusalView)}
     </div>`;
 }
 
@@ -70,11 +68,9 @@ export function acknowledgeManyButton({ data, answered }) {
     action: "Acknowledge",
     route: "alarm-acknowledge",
     request: ({ note }) => ({ selection: counted.selection, note }),
-    done({ acknowledged, ended }) {
-      selected.clear();
-      outcome = `Acknowledged ${plural(acknowledged, "alarm")}.${ended ? ` ${count(ended)} had already ended, or become more severe.` : ""}`;
-      setTimeout(() => (outcome = ""), OUTCOME_MS);
-    },
+    outcome: ({ acknowledged, ended }) =>
+      `Acknowledged ${plural(acknowledged, "alarm")}.${ended ? ` ${count(ended)} had already ended, or become more severe.` : ""}`,
+    done: () => selected.clear(),
   });
   return html`<button ?hidden=${!data.may_acknowledge} ?disabled=${!picked.length} @click=${begin}>
     Acknowledge ${selected.size ? `${picked.length} selected` : "all"}
@@ -129,7 +125,7 @@ export function alarmView(alarm, mayAcknowledge, repeats) {
       </p>
       <p class="origin">
         ${timeText(alarm)}
-        ${muted_until_s ? html`<span class="badge">muted until ${clock(muted_until_s)}</span>` : nothing} <bdi>${alarm.note}</bdi>
+        ${mutedBadge(muted_until_s)} <bdi>${alarm.note}</bdi>
       </p>
     </div>
     <div class="values">${alarm.place ? valuesView("Place", [["", alarm.place]]) : nothing}${valuesView("At start", alarm.values)}${ended_s ? nothing : valuesView("Now", alarm.current)}</div>

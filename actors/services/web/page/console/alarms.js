@@ -4,14 +4,14 @@ import { html, noChange, nothing } from "../vendor/lit-html.js";
 import { choose, chosen, link } from "./address.js";
 import { acknowledgeManyButton, activeRows, alarmView } from "./alarm-rows.js";
 import * as editor from "./condition.js";
-import { muteButton, muteRows } from "./mutes.js";
+import { conditionMutedBadge, muteButton, muteRows } from "./mutes.js";
 import { capital, count, failureView, plural, saveCsv, severityView, typed, zoneName } from "./parts.js";
 import { Change, Query, session } from "./session.js";
 
 const alarms = new Query("alarms");
 const past = new Query("alarm-history");
 const sheet = new Change("alarm-history-csv");
-const conditions = new Query("conditions");
+const { conditions } = editor;
 
 const LISTS = [
   { name: "active", heading: "Which alarms are active?", query: alarms, draw: activeView },
@@ -27,9 +27,6 @@ const isEditing = () => Boolean(chosen("condition") || chosen("new"));
 
 export const question = () => (isEditing() ? "When should an alarm be raised?" : openList().heading);
 
-/** Drop the outcome that the list has shown, because it would be out of date on the next visit. */
-export const leave = () => void (isEditing() || editor.dropOutcome());
-
 export function refresh() {
   if (isEditing()) return void conditions.load().then(() => isEditing() && conditions.data && editor.refresh(conditions.data));
   editor.close();
@@ -39,7 +36,7 @@ export function refresh() {
 }
 
 export function view() {
-  if (isEditing()) return html`${failureView(conditions)}${editor.view(conditions.data?.zones ?? [])}`;
+  if (isEditing()) return html`${failureView(conditions)}${editor.view()}`;
   const { name: open, query, draw } = openList();
   return html`
     <div class="toolbar">
@@ -48,7 +45,6 @@ export function view() {
       </div>
       ${mayDefine() ? html`<a class="action primary ${query === conditions ? "" : "not-on-phone"}" href=${link("alarms", { new: "1" })}>New condition</a>` : nothing}
     </div>
-    ${editor.outcomeView()}
     <section class="card stack" aria-label=${capital(open)} aria-busy=${!query.data && !query.failure}>
       ${failureView(query)} ${query.data?.note ? html`<p class="answer warn">${query.data.note}</p>` : nothing}
       ${query.data ? draw(query.data) : nothing}
@@ -126,12 +122,13 @@ function conditionsView({ conditions: listed }) {
 }
 
 /** @param {any} condition */
-function conditionView({ name, text, of, kind, user, state, reason, severity, skipped, skipped_reason, may_mute }) {
+function conditionView({ name, text, of, kind, user, state, reason, severity, skipped, skipped_reason, may_mute, muted_until_s, mutes }) {
   return html`<li class="with-button">
     <div>
       <p>
         ${severityView(severity)} <a href=${link("alarms", { condition: name })}><b><bdi>${name}</bdi></b></a>
         <span class="badge ${state === "running" ? "good" : state === "starting" ? "warn" : "bad"}">${state}</span>
+        ${conditionMutedBadge({ muted_until_s, mutes })}
         ${kind === "configured" ? html`<span class="badge">configuration file</span>` : nothing}
         ${user ? html`<span class="muted">by <bdi>${user}</bdi></span>` : nothing}
         ${of.length ? html`<span class="muted">on the results of <bdi>${of.join(", ")}</bdi></span>` : nothing}

@@ -80,12 +80,13 @@ async function deleteAll() {
     action: "Delete",
     route: "clients-delete",
     request: () => request,
+    outcome: (done) => `Deleted ${plural(done.sessions, "session")}.`,
   });
 }
 
 /** @param {string} client @param {string} action @param {string} route @param {string} effect */
 function changeView(client, action, route, effect) {
-  const form = { title: `${action} ${client}`, fields: html`<p>${effect}</p>`, action, route, request: () => ({ client }) };
+  const form = { title: `${action} ${client}`, fields: html`<p>${effect}</p>`, action, route, request: () => ({ client }), outcome: () => `${action}: done for ${client}.` };
   return html`<button @click=${() => openDialog(form)}>${action}…</button>`;
 }
 

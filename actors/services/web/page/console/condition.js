@@ -2,7 +2,9 @@
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { chosen, link, screenName } from "./address.js";
-import { failureView, severityView, typed } from "./parts.js";
+import { muteRows } from "./mutes.js";
+import { report } from "./outcome.js";
+import { clock, failureView, severityView, typed } from "./parts.js";
 import { EMPTY, formOf, hintOf, textOf } from "./rule-form.js";
 import { Change, Query, session } from "./session.js";
 import { timelineView } from "./timeline.js";
@@ -32,25 +34,23 @@ const newDraft = (address, stored, form) => ({
 
 /** @type {Draft | null} */
 let draft = null;
+export const conditions = new Query("conditions");
 const attributes = new Query("device-attributes");
 let timer = 0;
-let outcome = "";
-let warning = "";
 
 const openAddress = () => `${screenName()}/${chosen("new")}/${chosen("condition")}`;
 
 /** @param {any} condition @returns {typeof EMPTY} */
 const fieldsOf = ({ name, text, of, severity }) => ({ ...formOf(text, of), name, severity: severity || EMPTY.severity });
 
-/** Open the form that the address names, unless it is open. @param {any} listed the answer to `conditions` */
-export function refresh({ conditions, prefix, per }) {
+/** Open the form that the address names, unless it is open. @param {any} answer the answer to `conditions` */
+export function refresh({ conditions: listed, prefix, per }) {
   const address = openAddress();
-  const stored = conditions.find((/** @type {any} */ one) => one.name === chosen("condition"));
+  const stored = listed.find((/** @type {any} */ one) => one.name === chosen("condition"));
   if (draft?.trial.busy) draft.progress.load();
   if (draft?.address === address && (draft.stored || !stored)) return;
   const form = stored ? fieldsOf(stored) : { ...EMPTY, name: prefix, per };
   draft = newDraft(address, stored, form);
-  outcome = "";
   attributes.load();
   if (stored) evaluate(draft);
   session.redraw();
@@ -60,11 +60,6 @@ export function close() {
   clearTimeout(timer);
   draft = null;
 }
-
-export const dropOutcome = () => void (outcome = "");
-
-export const outcomeView = () =>
-  outcome ? html`<p class="answer ${warning ? "warn" : "good"}" role="status">${outcome}${warning}</p>` : nothing;
 
 /** @param {Draft} own */
 function request({ form, stored }) {
@@ -99,18 +94,20 @@ function edit(own, name, value) {
 async function submit(change, body, done) {
   const address = openAddress();
   if (!(await change.send(body)) || change.data.changed) return session.redraw();
-  outcome = `The condition ${body.name} is ${done}.`;
-  warning = change.data.warning ? ` However, ${change.data.warning}.` : "";
+  // The list must not contradict the outcome. A running request may have been answered before the change.
+  if (conditions.busy) await conditions.load();
+  await conditions.load();
   if (address === openAddress()) location.hash = link("alarms", { show: "conditions" }); // else the user has moved on meanwhile
+  const { warning } = change.data;
+  report(`The condition ${body.name} is ${done}.${warning ? ` However, ${warning}.` : ""}`, warning ? "warn" : "good");
 }
 
-/** @param {[condition: string, digest: string][]} zones */
-export function view(zones) {
+export function view() {
   const own = draft;
   if (own?.address !== openAddress()) return html`<p class="muted" aria-busy="true">Loading the condition.</p>`;
   const back = html`<p><a href=${link("alarms", { show: "conditions" })}>All conditions</a></p>`;
   if (chosen("condition") && !own.stored) return html`${back}<p class="failure">You have no condition of this name.</p>`;
-  const drawing = zonesView(zones.filter(([name]) => name === own.stored?.name));
+  const drawing = zonesView(conditions.data?.zones.filter((/** @type {string[]} */ [name]) => name === own.stored?.name) ?? []);
   return html`${back}<div class="columns narrow-first">${formView(own)}${trialView(own)}</div>${drawing}`;
 }
 
@@ -158,6 +155,7 @@ function formView(own) {
           <dl><dt>Rule</dt><dd class="rule-text">${text ? html`<code>${text}</code>` : "Fill in the fields above."}</dd></dl>`}
     ${failureView(saving.failure || !text ? saving : check)}
     ${text ? check.data?.hints.map((/** @type {string} */ hint) => html`<p class="answer warn">${hint}</p>`) : nothing}
+    ${stored ? mutesView(stored.name) : nothing}
     ${text && check.data ? recipientsView(check.data) : nothing} ${saving.data?.changed ? conflictView(own, saving.data.changed) : nothing}
     ${stored?.kind === "configured"
       ? html`<p class="answer">This condition is from the configuration file. To change it, copy the YAML into that file,
@@ -165,6 +163,15 @@ function formView(own) {
       : buttonsView(own)}
     ${text && check.data ? yamlView(own, check.data.yaml) : nothing}
   </form>`;
+}
+
+/** Show a condition's mutes as they are now, and not as they were when the form was opened. @param {string} name */
+function mutesView(name) {
+  const { conditions: listed = [], may_acknowledge } = conditions.data ?? {};
+  const { muted_until_s, mutes = [] } = listed.find((/** @type {any} */ one) => one.name === name) ?? {};
+  return html`
+    ${muted_until_s ? html`<p class="answer warn">This condition is muted until ${clock(muted_until_s)}. Sinks that notify people hold its alarms back.</p>` : nothing}
+    ${muteRows({ mutes, may_acknowledge })}`;
 }
 
 /** Show which sinks will get the alarm. Only operators learn their names. @param {{sinks: any[], has_sink: boolean | null}} check */
@@ -211,7 +218,7 @@ function buttonsView(own) {
   }
   return html`
     ${stored ? html`<p class="muted">A new threshold, duration or filter keeps the alarms whose cause still holds.
-      Changing what identifies a device, or removing the condition, ends its alarms.</p>` : nothing}
+      Changing what identifies a device, or removing the condition, ends its alarms. Removing it ends its mutes too.</p>` : nothing}
     ${isOthers
       ? html`<p class="answer warn">This condition belongs to <bdi>${stored.user}</bdi>. If you change it, it
           runs on all readings that you may receive.</p>`
@@ -219,7 +226,7 @@ function buttonsView(own) {
     <div class="controls">
       <button class="primary">${saving.busy ? "Saving" : "Save"}</button>
       <button type="button" ?hidden=${!stored} @click=${toggle}>${confirming ? "Keep it" : "Remove"}</button>
-      <button type="button" class="bad" ?hidden=${!confirming} @click=${() => submit(removing, { name: stored.name }, "removed")}>
+      <button type="button" class="bad" ?hidden=${!confirming} @click=${() => submit(removing, { name: stored.name, revision: stored.revision }, "removed")}>
         Remove for good
       </button>
     </div>

@@ -75,6 +75,7 @@ function retire(name) {
     action: "Retire",
     route: "device-retire",
     request: () => ({ device: name }),
+    outcome: () => `The device ${name} is retired.`,
     done: () => void (location.hash = link("devices")),
   });
 }

@@ -63,9 +63,9 @@ function alarmsView({ devices, critical, note }) {
   return html`${devices ? html`<a href=${link("devices", { state: "alarm" })}><b>${text}</b></a>` : nothing} ${note}`;
 }
 
-/** @param {{alarms: {severity: string, condition: string}[], alarm_count: number}} device */
+/** @param {{alarms: {severity: string, condition: string, muted: boolean}[], alarm_count: number}} device */
 const badgesView = ({ alarms, alarm_count }) => html`<div class="in-alarm">
-  ${alarms.map(({ severity, condition }) => severityView(severity, html`: <bdi>${condition}</bdi>`))}
+  ${alarms.map(({ severity, condition, muted }) => severityView(severity, html`: <bdi>${condition}</bdi>${muted ? ", muted" : ""}`))}
   ${alarm_count > alarms.length ? `+${count(alarm_count - alarms.length)}` : nothing}
 </div>`;
 

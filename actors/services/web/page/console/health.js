@@ -87,8 +87,8 @@ function alarmsView({ active, unacknowledged, critical, newest, note: remark }) 
   const state = unacknowledged
     ? html`<span class="bad">${count(unacknowledged)} not acknowledged${critical ? `, ${count(critical)} critical` : ""}</span>`
     : active ? "All are acknowledged." : remark ? "" : "No alarm is active.";
-  const rows = newest.map(({ condition, key, severity, since_s, acknowledged }) => ({
-    name: html`${severityView(severity)} ${key ? `${condition}: ${key}` : condition}`,
+  const rows = newest.map(({ condition, key, severity, since_s, acknowledged, muted_until_s }) => ({
+    name: html`${severityView(severity)} ${key ? `${condition}: ${key}` : condition} ${muted_until_s ? badge("", "muted") : nothing}`,
     state: acknowledged ? badge("", "acknowledged") : badge("bad", `for ${period(Date.now() / 1000 - since_s)}`),
     fine: acknowledged,
   }));

@@ -9,6 +9,7 @@ import * as cluster from "./cluster.js";
 import * as devices from "./devices.js";
 import * as health from "./health.js";
 import { loginView } from "./login.js";
+import { outcomeView } from "./outcome.js";
 import { capital, clock } from "./parts.js";
 import * as payloads from "./payloads.js";
 import { ask, Query, session, setToken } from "./session.js";
@@ -143,7 +144,7 @@ session.redraw = () => {
     <header class="top">
       <img src=${new URL("../icon.svg", import.meta.url).href} alt=""><b class=${isOpen ? "not-on-phone" : ""}>Kittiwake</b>${isOpen ? controls() : nothing}
     </header>
-    <main>${isOpen ? html`<h1 tabindex="-1">${heading}</h1>${view()}` : loginView(resume)}</main>`;
+    <main>${isOpen ? html`<h1 tabindex="-1">${heading}</h1>${view()}${outcomeView()}` : loginView(resume)}</main>`;
   render(page, document.body);
 };
 

@@ -104,3 +104,28 @@ def test_a_restart_within_a_muted_change_of_severity_loses_and_adds_no_end(tmp_p
         assert sent(receiver)[:-1] == [("before", what) for what in expected]
 
     asyncio.run(scenario())
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("filter", ["condition == 'c'", "condition == 'c' and what == 'entered'"])
+def test_removing_a_muted_condition_sends_none_of_its_alarms_and_all_of_its_successor(tmp_path, monkeypatch, filter):
+    monkeypatch.setattr(muting, "POLL_S", 0.02)
+
+    async def scenario():
+        async with (
+            Receiver() as receiver,
+            broker_for(tmp_path, receiver, filter) as broker,
+            running(broker, "a") as sink,
+        ):
+            await broker.admin.define("c", RULE)
+            await mute(broker, "c")
+            await report(broker, 9, "former", "both")
+            await until(lambda: sink.report()["held"] == 2)
+            await broker.admin.undefine("c")
+            await broker.admin.define("c", RULE)
+            await asyncio.sleep(muting.CACHED_S)
+            await report(broker, 9, "both", "new")
+            await until(lambda: {("both", "entered"), ("new", "entered")} <= set(sent(receiver)))
+        assert sorted(one for one in sent(receiver) if one[0]) == [("both", "entered"), ("new", "entered")]
+
+    asyncio.run(scenario())
