@@ -41,6 +41,8 @@ class ConfigFile(msgspec.Struct):
     has_uplink: bool = False
     version: int = 0
     """The latest reload that the launcher has applied to `run.json` and the web server."""
+    web_files: dict[str, str] = {}
+    """A hash of each file that the web server has read, as of that reload, by its setting."""
 
 
 class RunFile(msgspec.Struct):

@@ -9,12 +9,11 @@ import contextlib
 import socket
 from collections.abc import AsyncIterator, Callable
 from functools import partial
-from pathlib import Path
 
 from actors.broker.process.child_process import ChildProcess
 from actors.services.web.listening import listen, page_url, with_api_devices
+from actors.services.web.map_files import file_fingerprints
 from cluster.config import Config
-from cluster.helpers.files import stamp_of
 from cluster.helpers.installation import installed_name
 
 NICENESS = 5
@@ -22,10 +21,9 @@ NICENESS = 5
 
 
 def _inputs_of(config: Config) -> object:
-    """Return the reloadable settings that the web process uses, and the state of the files that it reads only once."""
+    """Return the reloadable settings that the web process uses."""
     web = config.web
-    files = [stamp_of(Path(path)) for path in (web.limits, web.outline) if path is not None]
-    return web, files, config.client_port.tls, (config.mqtt.payloads, config.mqtt.devices) if web.api else None
+    return web, config.client_port.tls, (config.mqtt.payloads, config.mqtt.devices) if web.api else None
 
 
 class WebChild(ChildProcess):
@@ -37,13 +35,16 @@ class WebChild(ChildProcess):
         self._url_of = partial(page_url, listener=listener, machine=host)
         self.url = self._url_of(config)
         self._inputs = _inputs_of(config)
+        self.files = file_fingerprints(config.web)
+        """The state of the files with which the process was started."""
         self._news: dict[str, int] = {}
 
     async def update(self, config: Config) -> None:
-        """Apply a reloaded configuration. Restart the process only if it is affected: a restart ends all logins."""
+        """Apply a reloaded configuration. Restart the process only if it is affected."""
         self.documents[0] = config
-        if self._inputs != (inputs := _inputs_of(config)):
-            self._inputs, self.url = inputs, self._url_of(config)
+        inputs, files = _inputs_of(config), file_fingerprints(config.web)
+        if (inputs, files) != (self._inputs, self.files):
+            self._inputs, self.files, self.url = inputs, files, self._url_of(config)
             await self.restart()
 
     def announce(self, **news: int) -> None:

@@ -237,7 +237,7 @@ class ClusterServices:
             async with web_child(config, log.warning, self._run.host) as page:
                 assert page is not None
                 while True:
-                    self._environment["web"] = {"url": page.url, "machine": self._run.host}
+                    self._environment["web"] = {"url": page.url, "machine": self._run.host, "files": page.files}
                     await asyncio.sleep(POLL_S)
                     if config is not (config := self._reloaded()):
                         await page.update(config)

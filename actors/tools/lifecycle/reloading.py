@@ -24,6 +24,7 @@ from actors.broker.process.streams import has_terminal
 from actors.broker.startup.run_files import ConfigFile, RunFile, read_run_file, write_run_file
 from actors.services.pipeline.checking import check_derived
 from actors.services.sinks.supervisor import NOT_STARTED, reloaded_sinks, request_reload, wait_for_start
+from actors.services.web.map_files import file_fingerprints
 from cluster.admin import Admin
 from cluster.config import Config, load_config, read_yaml
 from cluster.config.changes import (
@@ -40,6 +41,7 @@ from cluster.config.changes import (
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import stamp_of
 from cluster.messages.conditions import restart_warning
+from cluster.messages.documents import ClusterStatus
 
 MARKER_FILE = "reloaded"
 """A file in the data directory that each reload rewrites, so that the launcher need not poll the coordinator."""
@@ -102,7 +104,8 @@ def check_files(config: Config) -> None:
 def describe_file(path: str | None) -> ConfigFile:
     """Return what a launcher records about its configuration file. Raises ConfigError."""
     config = load_config(path, checks_location=False)
-    return ConfigFile(path and str(Path(path).absolute()), _file_fingerprints(config, path))
+    absolute = path and str(Path(path).absolute())
+    return ConfigFile(absolute, _file_fingerprints(config, path), web_files=file_fingerprints(config.web))
 
 
 def _file_fingerprints(config: Config, path: str | None) -> dict[str, str]:
@@ -180,17 +183,27 @@ def _with_policy(plan: Plan, running: dict[str, Any] | None) -> Plan:
     return Plan(plan.config, plan.live + ([POLICY] if policy != running else []), restart, policy)
 
 
+def _with_web_files(plan: Plan, run: RunFile, status: ClusterStatus) -> Plan:
+    """Add the settings whose files have changed since the web server read them. Blocking."""
+    of_coordinator = status.get("environment", {}).get("web", {}).get("files")  # a detached cluster runs the server
+    read = of_coordinator or ({} if run.file is None else run.file.web_files)
+    changed = [key for key, wanted in file_fingerprints(plan.config.web).items() if read.get(key, wanted) != wanted]
+    return plan._replace(live=list(dict.fromkeys([*plan.live, *changed])))
+
+
 async def plan_reload(cluster: Config, path: str, remark: Callable[[str], object] | None = None) -> Plan:
     """Return how a file differs from the running cluster. `remark` is as in `load_config`. Raises KittiwakeError."""
     run = await asyncio.to_thread(run_file_of, cluster)
     admin = admin_of(run, config=cluster)
     # Another release has other keys and defaults, which would look like changes.
-    if (release := release_of(await admin.status())) != RELEASE:
+    status = await admin.status()
+    if (release := release_of(status)) != RELEASE:
         raise KittiwakeError(
             f"the cluster runs {release}, and this command is {RELEASE}; use the `kittiwake` of the cluster's release"
         )
     state = await admin.configuration()
     plan = await asyncio.to_thread(_plan, run, cluster, state["fingerprints"], path, remark)
+    plan = await asyncio.to_thread(_with_web_files, plan, run, status)
     return await asyncio.to_thread(_with_policy, plan, state.get("policy"))
 
 
@@ -352,6 +365,6 @@ async def _follow_reloads(
                 config = with_changes(started, state["changes"])
                 if update_page is not None:
                     await update_page(config)
-                file.version = state["version"]
+                file.version, file.web_files = state["version"], file_fingerprints(config.web)
                 write_run_file(config, run)
                 seen = stamp

@@ -186,6 +186,22 @@ async def test_a_zone_file_is_reloaded_and_a_broken_one_stops_no_other_command(p
 
 
 @conversation
+async def test_a_changed_limits_file_is_reported_once(path, tmp_path):
+    def write_limit(value):
+        limit = {"set": "s", "name": "warm", "quantity": "t", "unit": "°C", "averaging": "reading", "value": value}
+        (tmp_path / "limits.yaml").write_text(json.dumps({"limits": [limit]}))
+
+    write_limit(8)
+    async with serving(path, web={"enabled": True, "limits": "limits.yaml"}):
+        write_limit(8)
+        assert "no changes" in await kittiwake("reload")
+        write_limit(6)
+        assert "in web.limits; `kittiwake reload` applies that" in await kittiwake("status")
+        assert "applied web.limits\n" in await kittiwake("reload")
+        assert "no changes" in await kittiwake("reload")
+
+
+@conversation
 async def test_limits_reach_running_and_new_processes_until_the_next_start(path):
     async def is_refused(url, name):
         try:
