@@ -168,10 +168,13 @@ class LimitUse(NamedTuple):
         return paid | {LIMIT_GAUGE + name: self.percent} | ({REFUSING_GAUGE + name: 1} if self.is_refusing else {})
 
     @property
+    def state(self) -> str:
+        return "reached" if self.percent >= 100 else f"{self.percent} % used"
+
+    @property
     def text(self) -> str:
-        state = "reached" if self.percent >= 100 else f"{self.percent} % used"
         name = self.setting if self.setting in _SYSTEM_ADVICE else f"the limit {self.setting}"
-        return f"{name} is {state}" + (f" by {self.subject}" if self.subject else "")
+        return f"{name} is {self.state}" + (f" by {self.subject}" if self.subject else "")
 
     @property
     def losses_text(self) -> str:
@@ -183,9 +186,8 @@ class LimitUse(NamedTuple):
         return _SYSTEM_ADVICE.get(self.setting, f"raise {self.setting}, and run `kittiwake reload`")
 
 
-def limit_findings(status: Mapping[str, Any], *, are_faults: bool) -> list[Fault]:
-    """Return the faults, or else the warnings, about the limits in a status document."""
-    findings = []
+def limit_uses(status: Mapping[str, Any]) -> Iterator[tuple[LimitUse, Mapping[str, Any]]]:
+    """Yield each limit that a status document reports as nearly or fully used, and the row of its slice."""
     for row in status.get("members", []):
         for key, percent in row.get("counters", {}).items():
             if key.startswith(LIMIT_GAUGE):
@@ -193,9 +195,16 @@ def limit_findings(status: Mapping[str, Any], *, are_faults: bool) -> list[Fault
                 is_refusing = f"{REFUSING_GAUGE}{setting}:{subject}" in row["counters"]
                 paid = f"{PAID_GAUGE}{setting}:"
                 payers = [(name.removeprefix(paid), n) for name, n in row["counters"].items() if name.startswith(paid)]
-                if (use := LimitUse(setting, subject, percent, is_refusing, tuple(payers))).is_fault == are_faults:
-                    text = f"{use.text} at {row['layer']} {row['slot']}{use.losses_text}"
-                    findings.append(Fault("broker", setting, "problem", text, use.advice))
+                yield LimitUse(setting, subject, percent, is_refusing, tuple(payers)), row
+
+
+def limit_findings(status: Mapping[str, Any], *, are_faults: bool) -> list[Fault]:
+    """Return the faults, or else the warnings, about the limits in a status document."""
+    findings = []
+    for use, row in limit_uses(status):
+        if use.is_fault == are_faults:
+            text = f"{use.text} at {row['layer']} {row['slot']}{use.losses_text}"
+            findings.append(Fault("broker", use.setting, "problem", text, use.advice))
     return findings
 
 
@@ -361,6 +370,12 @@ def slowing_finding(limit: str, names: str, length_s: float, growth: str = "manu
     text = f"{SLOWED} {duration_text(length_s)}; the limit is {description.format(names)}"
     advice = advice.format(capacity=CAPACITY_ADVICE[growth])
     return Fault("broker", "latency", "stalled" if is_fault else "problem", text, advice)
+
+
+def is_delay(finding: Fault) -> bool:
+    """Return whether a fault or warning means that any publication may be delivered late."""
+    is_blocked = finding.cause == "stalled" or finding.name in ("latency", "state", "slices", *WRITE_WAITS)
+    return finding.kind == "broker" and is_blocked
 
 
 def latency_caveat(status: Mapping[str, Any]) -> str:

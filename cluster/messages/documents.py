@@ -120,6 +120,8 @@ class ClusterStatus(TypedDict):
     state: str
     epoch: int | None
     workers: int
+    follows_load: NotRequired[bool]
+    """Present while the cluster adds and removes processes by itself, without an autoscaler."""
     matcher_grid: MatcherGrid | None
     lost: int  # the number of unreachable slices
     sessions: int
