@@ -28,7 +28,7 @@ from tests.web.console_site import console_of
 from tests.web.support import set_users
 
 REQUESTS = ("about", "status", "overview", "size", "clients", "try", "listen", "find", "why")
-REQUESTS += ("health", "sinks", "sink-test", "sink-resend", "logout")
+REQUESTS += ("health", "sinks", "sink-test", "sink-resend")
 
 
 async def way(console, client, offset=None, **others):

@@ -292,6 +292,10 @@ class Documents:
         rows = self._postgres.run(("SELECT content FROM documents WHERE name = %s", (name,)))
         return bytes(rows[0][0]) if rows else None
 
+    def names(self, prefix: str) -> list[str]:
+        rows = self._postgres.run(("SELECT name FROM documents WHERE starts_with(name, %s)", (prefix,)))
+        return [name for (name,) in rows]
+
     def put(self, name: str, content: bytes) -> None:
         self._postgres.run(put_document(name, content))
 

@@ -5,7 +5,9 @@
     files            serves the static files in page/ from memory
     visitors         the map's login, and one view for each user
     sessions         the browser sessions of the map and the console
+    session_records  stores them, so that they survive a restart
     city, about      one user's view of the live map, and the map's settings
+    map_files        detects a change of the files with its limits and its outline
     portal/          the live map's state, without I/O
     sockets, feed    connect portal/ to the browsers and to the cluster
     alarms           lists the times when stations crossed a limit

@@ -1,5 +1,6 @@
 """Builds the response of `GET /about`: the map's measured quantities (such as NO2), limits and background."""
 
+import hashlib
 import math
 import zoneinfo
 from collections.abc import Container, Iterator
@@ -27,8 +28,8 @@ USUAL_ORDER = ("no2", "o3", "pm10", "pm25")
 class About:
     """The map's settings, with the limit and outline files loaded. Raises ConfigError if they are invalid."""
 
-    def __init__(self, settings: WebSettings) -> None:
-        self._settings = settings
+    def __init__(self, settings: WebSettings, run_id: str = "") -> None:
+        self._settings, self._run_id = settings, run_id
         listed = load_limits(settings.limits)
         self._units = {limit.quantity: limit.unit for limit in listed.limits}
         usable = [limit for limit in listed.limits if limit.averaging in HOURS and limit.consecutive == 1]
@@ -69,6 +70,7 @@ class About:
         settings, families = self._settings, self.families(groups)
         return msgspec.json.encode(
             {
+                "run": self._run_id,
                 "title": settings.title,
                 "noun": settings.noun,
                 "timezone": settings.readings.timezone,
@@ -93,7 +95,7 @@ class About:
         The URLs are relative to the page's scripts. An outline with a `bbox` applies to the stations inside that box.
         """
         if self.outline is not None:
-            return [{"url": "../outline"}]
+            return [{"url": f"../outline?{hashlib.sha256(self.outline).hexdigest()[:12]}"}]  # so a page sees a change
         if self._settings.outline is not None:
             return [{"url": f"outlines/{self._settings.outline}.json"}]
         names = [f"{name}.json" for name in SHIPPED_OUTLINES if self._settings.tiles is None]

@@ -4,7 +4,7 @@ import sys
 from typing import TextIO
 
 from actors.broker.clients.service_login import has_secret, has_users, login_hint
-from actors.services.web.console.key import new_key, read_key
+from actors.services.web.console.key import ensure_key
 from cluster.config import Config
 
 
@@ -13,13 +13,12 @@ def console_address(url: str, key: str, stream: TextIO) -> str:
     return f"{url}cluster#{key}" if stream.isatty() else f"{url}cluster (its key: kittiwake web --print-key)"
 
 
-def address_lines(config: Config, url: str, *, keep_key: bool = False) -> list[str]:
+def address_lines(config: Config, url: str) -> list[str]:
     """Return the lines for stderr with the URLs of the map and the console.
 
-    A hint is added if the cluster has users but the map has no credentials. Generates a new console key, unless
-    `keep_key` is set and a key exists.
+    A hint is added if the cluster has users but the map has no credentials. A missing console key is created.
     """
-    key = (read_key(config) if keep_key else None) or new_key(config)
+    key = ensure_key(config)
     lines = [f"the map: {url}  the console: {console_address(url, key, sys.stderr)}"]
     if config.web.login == "required":
         if not has_users(config):

@@ -1,5 +1,6 @@
 """Assembles and runs the HTTP server for the live map, the console and the HTTP API."""
 
+import asyncio
 import contextlib
 import gc
 import socket
@@ -13,6 +14,7 @@ from actors.services.web import guard, visitors
 from actors.services.web.api import routes as api
 from actors.services.web.console import routes as console
 from actors.services.web.runner import serve_app, tls_context
+from actors.services.web.session_records import SessionRecords
 from actors.services.web.site import Site
 
 BODY_BYTES = 64 << 10
@@ -22,10 +24,20 @@ def make_app(site: Site) -> web.Application:
     """Return the application with all its routes. Background tasks are registered in `app.cleanup_ctx`."""
     app = web.Application(client_max_size=BODY_BYTES)
     guard.install(app, site.config.web)
-    console.install(app, site)
+    records = SessionRecords(site.config)
+
+    async def following_records(_: web.Application) -> AsyncIterator[None]:
+        task = asyncio.create_task(records.run())
+        yield
+        task.cancel()
+        await asyncio.wait([task])
+
+    if site.local:
+        app.cleanup_ctx.append(following_records)
+    console.install(app, site, records)
     if site.config.web.api and site.local:
         api.install(app, site)
-    visitors.install(app, site)
+    visitors.install(app, site, records)
     if site.config.web.push and site.local:
         from actors.services.web.push import routes as push  # the extra `web` lacks its packages
 

@@ -23,8 +23,8 @@ GATHER_S = 0.02
 """Delay between the first reading of a burst and the frame that reports the burst."""
 REST_S = 0.23
 """Pause after updating the viewers, which limits them to four frames per second."""
-STATUS_S = 10
-"""Maximum interval between status frames, which browsers use as a heartbeat."""
+STATUS_S = 3
+"""Interval between status frames, which browsers use as a heartbeat (`SILENCE_MS` in page/city/live.js)."""
 PING_S = 30.0
 CLOSE_S = 2.0
 CLOSE_REASON_BYTES = 123
@@ -49,9 +49,7 @@ class VisitorSockets:
             tasks.create_task(self.feed.run())
             while True:
                 self._changed.clear()
-                now_s = int(time.time()) // STATUS_S * STATUS_S
-                status = {"cluster": self.feed.state, "now": now_s, "demo": self._site.demo}
-                self._portal.set_status(status | {"quantities": self._about.offered(self._quantities)})
+                self._portal.set_status(self._status())
                 self.feed.follow_pictures()
                 due = self._portal.refresh(_now_ms(), time.time())
                 for viewer in due:
@@ -61,6 +59,16 @@ class VisitorSockets:
                     async with asyncio.timeout(1):
                         await self._changed.wait()
                     await asyncio.sleep(GATHER_S)
+
+    def _status(self) -> dict[str, object]:
+        return {
+            "cluster": self.feed.state,
+            "late": self._site.delivery.is_late,
+            "now": int(time.time()) // STATUS_S * STATUS_S,
+            "run": self._site.run_id,
+            "demo": self._site.demo,
+            "quantities": self._about.offered(self._quantities),
+        }
 
     async def serve(self, request: web.Request) -> web.WebSocketResponse:
         """Handle `GET /live`. A refused viewer gets the reason in the close frame."""

@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
+from typing import Final
 
 from actors.broker.clients.admin_client import open_admin
 from actors.broker.runtime.authenticating import ask_directory
@@ -28,7 +29,7 @@ PENDING_MAX = 16
 """Maximum slow or failing logins in progress; further ones are refused at once. One address may use a quarter."""
 REFUSAL_S = 1.0
 """Minimum duration of a refused login, so that timing does not reveal which user names exist."""
-MAP_CLIENT = "map"
+MAP_CLIENT: Final = "map"
 """The value of `{client}` with which the permissions of the map's visitors are evaluated."""
 POLL_S = 1.0
 REPORT_S = 1.0

@@ -16,7 +16,6 @@ would take 401 as the rejection of a proxy's password.
 
 import asyncio
 import contextlib
-import hashlib
 import secrets
 import time
 from collections.abc import AsyncIterator, Iterator
@@ -32,7 +31,8 @@ from actors.services.web.api.logins import USERS_AGE_S
 from actors.services.web.city import MapView, about_response
 from actors.services.web.guard import visitor_address
 from actors.services.web.history import history_of
-from actors.services.web.sessions import CONSOLE_SESSIONS, AccessDenied, WebSession, WebSessions
+from actors.services.web.session_records import SessionRecords
+from actors.services.web.sessions import CONSOLE_SESSIONS, AccessDenied, WebSession, WebSessions, view_digest
 from actors.services.web.site import Site
 from actors.services.web.users import MAP_CLIENT, KnownUsers, Visitor
 from cluster.client import Client
@@ -71,9 +71,9 @@ class _UserView:
     used_s: float = 0.0
 
 
-def install(app: web.Application, site: Site) -> None:
+def install(app: web.Application, site: Site, records: SessionRecords) -> None:
     """Add the routes of the map and of its login. Raises ConfigError."""
-    visitors = app[VISITORS] = _Visitors(site)
+    visitors = app[VISITORS] = _Visitors(site, records)
 
     async def index(request: web.Request) -> web.Response:
         return site.files.page(request, "index.html")
@@ -95,12 +95,13 @@ def install(app: web.Application, site: Site) -> None:
 
 
 class _Visitors:
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, records: SessionRecords) -> None:
         self._site = site
         self._settings = site.config.web
-        self.about = About(self._settings)
+        self.about = About(self._settings, site.run_id)
         self.users = KnownUsers(site.config)
-        self._sessions = WebSessions(self.users, _refuse_anonymous, MAP_CLIENT, HTTP_LISTENER)
+        self._sessions = WebSessions(self.users, records, _refuse_anonymous, MAP_CLIENT, HTTP_LISTENER)
+        self._has_logins = site.local and self._settings.login != "none"
         self._views: dict[tuple[str, GuestLogin | None], _UserView] = {}
         self._tasks = asyncio.TaskGroup()
         self.public = MapView(site, self.about, Visitor(self.users, self._settings.user))
@@ -110,7 +111,7 @@ class _Visitors:
         async with self._tasks:
             if self._settings.login != "required":
                 self._tasks.create_task(self.public.run())
-            if self._settings.login != "none" and self._site.local:
+            if self._has_logins:
                 self._tasks.create_task(self._index_for_absent_users())
             while True:
                 await asyncio.sleep(IDLE_S / 4)
@@ -126,7 +127,7 @@ class _Visitors:
         user, view = (None, "") if session is None else (session.user, _view_id(session))
         response = json_response({"mode": await self._mode(), "user": user, "view": view})
         if session is None and _cookie_name(request) in request.cookies:
-            self._set_cookie(request, response, "")
+            await self._set_cookie(request, response, "")
         return response
 
     async def log_in(self, request: web.Request) -> web.Response:
@@ -144,31 +145,38 @@ class _Visitors:
         except RefusedError as error:
             raise refusal(web.HTTPServiceUnavailable, str(error), error.code) from error
         answer = {"token": await request.app[CONSOLE_SESSIONS].join(self._sessions, token)} if given.console else {}
-        return self._set_cookie(request, json_response(answer), token)
+        return await self._set_cookie(request, json_response(answer), token)
 
     async def join(self, request: web.Request, response: web.Response, console_token: str) -> None:
         """Extend a new login on the console to the map, by setting the cookie in its response."""
-        if self._settings.login != "none":
-            self._set_cookie(request, response, await self._sessions.join(request.app[CONSOLE_SESSIONS], console_token))
+        if self._has_logins:
+            token = await self._sessions.join(request.app[CONSOLE_SESSIONS], console_token)
+            await self._set_cookie(request, response, token)
 
     async def log_out(self, request: web.Request) -> web.Response:
-        self._sessions.log_out(request.cookies.get(_cookie_name(request), ""))
-        return self._set_cookie(request, json_response({}), "")
+        try:
+            await self._sessions.log_out(self._token(request))
+        except RefusedError as error:
+            raise refusal(web.HTTPServiceUnavailable, str(error), error.code) from error
+        return await self._set_cookie(request, json_response({}), "")
 
     async def _mode(self) -> str:
         if self._settings.login != "optional":
             return self._settings.login
         return "optional" if self._site.local and not (await self.users.gate(USERS_AGE_S)).is_open else "none"
 
+    def _token(self, request: web.Request) -> str:
+        """Return the cookie's token, unless this server has no access to the cluster's sessions."""
+        return request.cookies.get(_cookie_name(request), "") if self._site.local else ""
+
     async def _session(self, request: web.Request) -> WebSession | None:
-        token = request.cookies.get(_cookie_name(request))
         try:
-            return await self._sessions.find(token, USERS_AGE_S) if token else None
+            return await self._sessions.find(self._token(request), USERS_AGE_S) if self._has_logins else None
         except RefusedError as error:
             raise refusal(web.HTTPServiceUnavailable, str(error), error.code) from error
 
-    def _set_cookie(self, request: web.Request, response: web.Response, token: str) -> web.Response:
-        self._sessions.discard(request.cookies.get(_cookie_name(request), ""))
+    async def _set_cookie(self, request: web.Request, response: web.Response, token: str) -> web.Response:
+        await self._sessions.discard(self._token(request))
         # Without `Path`, the cookie applies to the folder under which a proxy serves the page.
         parts = [f"{_cookie_name(request)}={token}", "HttpOnly", "SameSite=Strict"]
         if request.secure or request.headers.get("Origin", "").startswith("https:"):
@@ -298,8 +306,7 @@ def _refuse_anonymous(login: LoggedIn) -> None:
 
 def _view_id(session: WebSession) -> str:
     permission = session.login.permission
-    terms = [permission.user, permission.receives, permission.past]
-    return hashlib.sha256(msgspec.json.encode(terms)).hexdigest()[:16]
+    return view_digest([permission.user, permission.receives, permission.past])
 
 
 def _cookie_name(request: web.Request) -> str:

@@ -334,7 +334,7 @@ async def _describe_detached(site: LocalUplink, broker: Broker) -> None:
     for warning in await start_warnings(site):
         report(warning)
     url = status["environment"].get("web", {}).get("url")
-    addresses = [] if url is None else address_lines(config, url, keep_key=True)
+    addresses = [] if url is None else address_lines(config, url)
     for line in (
         *mqtt_line(broker.mqtt_addresses, config),
         *page_lines(status),

@@ -31,7 +31,15 @@ from cluster.errors import ConfigError
 )
 @click.option("--dev", is_flag=True, help="Re-read the page's files on each reload, for development.")
 @click.option("--print-key", is_flag=True, help="Serve nothing, and print the console's access key to stdout.")
-def web(config_path: str | None, url: str | None, port: int | None, dev: bool, print_key: bool) -> None:
+@click.option(
+    "--new-key",
+    "replaces_key",
+    is_flag=True,
+    help="Like --print-key, but replace the key first. Every console that uses the old key is logged out.",
+)
+def web(
+    config_path: str | None, url: str | None, port: int | None, dev: bool, print_key: bool, replaces_key: bool
+) -> None:
     """Serve the web page until SIGINT (Ctrl-C) or SIGTERM, and print its address.
 
     `kittiwake up` already serves the page. Use this command on another machine, or for a cluster with `web: {enabled:
@@ -42,10 +50,10 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool, p
     kittiwake web --url kittiwakes://broker.example --config portal.yaml
     kittiwake web --print-key
     """
-    if print_key:
+    if print_key or replaces_key:
         if url is not None:
-            raise click.UsageError("--print-key reads the data directory or the store, so it does not work with --url")
-        click.echo(_console_key(chosen_config(config_path)))
+            raise click.UsageError("--print-key and --new-key use the data directory or the store, and take no --url")
+        click.echo(_console_key(chosen_config(config_path), replaces=replaces_key))
         return
 
     from actors.broker.clients.service_load import reporting_load
@@ -78,20 +86,18 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool, p
         address = page_url(config, listener)
         click.echo(address)
         if site.local:
-            click.echo("\n".join(address_lines(config, address, keep_key=True)), err=True)
+            click.echo("\n".join(address_lines(config, address)), err=True)
         try:
             run(lambda _: serve(), fast=True)
         except Interrupted:
             click.echo("kittiwake: down", err=True)
 
 
-def _console_key(config: Config) -> str:
-    from actors.broker.storage.shared_store import open_store
-    from actors.services.web.console.key import KEY_FILE, read_key
+def _console_key(config: Config, *, replaces: bool) -> str:
+    from actors.services.web.console.key import new_key, read_key
 
-    if config.store.url is not None:
-        with open_store(config) as store:
-            store.documents.get(KEY_FILE)  # raises the store's error, which `read_key` hides
+    if replaces and (config.store.url is not None or config.directory.is_dir()):
+        return new_key(config)
     if (key := read_key(config)) is None:
         place = config.directory if config.store.url is None else "the store"
         raise CommandFailure(f"no console key can be read from {place}; `kittiwake up` or `kittiwake web` creates it")

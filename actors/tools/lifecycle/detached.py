@@ -40,7 +40,7 @@ from actors.broker.storage.store_import import check_imported
 from actors.broker.storage.stored_users import check_stored_users
 from actors.launch import Broker, broker_of, init_ray, join_output, prepare_environment, start_cluster, with_policy
 from actors.services.sinks.supervisor import reloaded_sinks, wait_for_receivers
-from actors.services.web.console.key import new_key
+from actors.services.web.console.key import ensure_key
 from autoscaler.policy import ScalingPolicy
 from cluster.config import Config
 from cluster.config.changes import PAYLOAD_KEYS, POLICY, is_live, with_changes
@@ -146,7 +146,7 @@ async def _start(
             delete_record(store, earlier)
         await asyncio.to_thread(kill_actors)
         await _wait_for_capacity(ray, config, fresh, progress, say)
-        new_key(config)
+        ensure_key(config)
         try:
             await start_cluster(ray, config, [], fresh, policy, None, progress, [SINKS])
         except BaseException:

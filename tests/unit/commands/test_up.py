@@ -61,7 +61,7 @@ class Launched:
         monkeypatch.setattr(
             actors.services.sinks.supervisor, "starting_sinks", lambda config, log: nullcontext(AsyncMock())
         )
-        monkeypatch.setattr(actors.services.web.addresses, "new_key", lambda config: "KEY")
+        monkeypatch.setattr(actors.services.web.addresses, "ensure_key", lambda config: "KEY")
         monkeypatch.setattr(module, "WATCH_S", 0)
         monkeypatch.setattr(module, "in_container", lambda: False)
 
@@ -120,6 +120,16 @@ def test_a_command_prints_the_key_and_creates_none(tmp_path: Path) -> None:
     key = new_key(load_config(path))
     assert kittiwake(*words).stdout == f"{key}\n"
     assert kittiwake(*words, "--url", ENDPOINTS[0]).exit_code == 2
+
+
+def test_a_start_keeps_the_key_and_a_command_replaces_it(tmp_path: Path) -> None:
+    (path := tmp_path / "mine.yaml").write_text("data_directory: data\n")
+    keys = []
+    for _ in range(2):
+        actors.services.web.addresses.address_lines(load_config(path), PAGE)
+        keys.append(kittiwake("web", "--print-key", "--config", str(path)).stdout)
+    keys += [kittiwake("web", option, "--config", str(path)).stdout for option in ("--new-key", "--print-key")]
+    assert keys[0] == keys[1] != keys[2] == keys[3]
 
 
 def test_the_hints_name_the_cluster_where_others_run(launched: Launched, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,6 +6,7 @@
     sharing       shares answers and subscriptions among the open consoles
     watch         polls the coordinator once for all open consoles, and keeps an hour of samples
     health        the Health screen: the verdict, and a summary of each part
+    own_findings  the part of the verdict that a restricted user gets
     sinks         the Sinks screen, which also tests sinks and resends dead letters
     clients       the Clients screen, which also disconnects clients and deletes sessions
     devices/      the Devices screen

@@ -11,8 +11,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from actors.broker.clients.service_login import internal_client
+from actors.broker.storage.database import StoreError
 from actors.services.web.console.key import read_key
-from actors.services.web.sessions import AccessDenied, WebSession, WebSessions
+from actors.services.web.session_records import SessionRecords
+from actors.services.web.sessions import AccessDenied, WebSession, WebSessions, view_digest
 from actors.services.web.site import Site
 from actors.services.web.users import KnownUsers, Visitor
 from cluster.client import Client
@@ -70,7 +72,7 @@ class Caller:
     @property
     def view_id(self) -> str:
         """Stands for `scope` in the page, which reloads when it changes."""
-        return str(hash(self.scope))
+        return view_digest(self.scope)
 
     @property
     def visitor(self) -> Visitor:
@@ -94,21 +96,27 @@ class Caller:
 
 
 class Access:
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, records: SessionRecords) -> None:
         self._site = site
         self._users = KnownUsers(site.config)
-        self.sessions = WebSessions(self._users, self._authorise, "console")
+        self.sessions = WebSessions(self._users, records, self._authorise, "console")
 
     async def gate(self) -> Gate:
         return await self._users.gate()
 
     async def admit(self, token: str) -> Caller:
-        """Return who holds a token or the key. Raises AccessDenied."""
-        key, session = read_key(self._site.config), None
-        is_key = key is not None and token.isascii() and hmac.compare_digest(token, key)
-        if not is_key and (session := await self.sessions.find(token)) is None:
-            raise AccessDenied("the key is wrong or of an earlier start, or the login has ended")
+        """Return who holds a token or the key. Raises AccessDenied, or another error if that cannot be known now."""
+        session = await self.sessions.find(token)
+        if session is None and not self._is_key(token):
+            raise AccessDenied("the key is wrong or has been replaced, or the login has ended")
         return Caller(self._site, self._users, session, session is not None or not (await self.gate()).is_open)
+
+    def _is_key(self, token: str) -> bool:
+        try:
+            key = read_key(self._site.config) if token else None
+        except StoreError as error:
+            raise Unavailable("the key cannot be checked, because the store does not answer") from error
+        return key is not None and token.isascii() and hmac.compare_digest(token, key)
 
     async def log_in(self, user: str, password: str, address: str) -> str:
         """Log a user in and return a new token. Raises AccessDenied."""

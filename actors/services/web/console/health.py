@@ -1,22 +1,24 @@
 """The console's first screen: the health verdict, and a summary of each part through which the data pass.
 
-The verdict itself is `cluster/health/verdict.py`. Its texts name the sinks, conditions and clients of all tenants, so a
-restricted user gets only fixed sentences about what concerns that user.
+The verdict itself is `cluster/health/verdict.py`. `overview.py` words it for operators, and `own_findings.py` for
+restricted users. The header of every screen shows the same findings as this screen.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 import msgspec
 
-from actors.services.web.console.access import Caller, error_text
+from actors.services.web.console.access import Caller, Unavailable, error_text
+from actors.services.web.console.own_findings import own_findings
 from actors.services.web.console.requests import Body, Route
 from actors.services.web.console.watch import ClusterWatch
 from cluster.errors import KittiwakeError
-from cluster.health.verdict import faults_in, faults_of, warnings_in
+from cluster.health.verdict import faults_of
 from cluster.messages.documents import ClusterStatus, Document
-from cluster.users.names import owner_of
 
+VERDICT_S = 5.0
+"""How long the verdict may take. The page gives up a little later, and then counts its connection as dead."""
 SUMMARY_S = 2.0
 """How long the screen waits for one summary. The verdict must appear even if a part hangs."""
 
@@ -29,19 +31,29 @@ class HealthScreen:
 
     async def _status(self, caller: Caller, _: Body) -> Document:
         """Return what the header of every screen shows."""
-        if caller.is_operator:
-            status = await self._watch.status_with_links()
-            is_healthy = not faults_in(status)
-        else:
-            status = await self._watch.status()
-            is_healthy = all(one["level"] != "bad" for one in own_findings(status, caller))
-        return {"state": status["state"], "lost": status["lost"], "healthy": is_healthy, "view": caller.view_id}
+        status, findings = await self._verdict(caller)
+        return {
+            "state": status["state"],
+            "lost": status["lost"],
+            "healthy": all(one["level"] != "bad" for one in findings),
+            "warnings": sum(one["level"] == "warn" for one in findings),
+            "view": caller.view_id,
+            "run": caller.site.run_id,
+        }
+
+    async def _verdict(self, caller: Caller) -> tuple[ClusterStatus, list[Document]]:
+        watch = self._watch
+        try:
+            async with asyncio.timeout(VERDICT_S):
+                status = await watch.status()
+                if caller.is_operator:
+                    return status, (await watch.cluster())["findings"]
+                return status, own_findings(status, await watch.longest_queues(), caller.permission)
+        except TimeoutError as error:
+            raise Unavailable("the broker does not answer") from error
 
     async def _screen(self, caller: Caller, _: Body) -> Document:
-        if caller.is_operator:
-            screen = await self._whole_cluster()
-        else:
-            screen = {"findings": list(own_findings(await self._watch.status(), caller))}
+        screen = await self._whole_cluster() if caller.is_operator else {"findings": (await self._verdict(caller))[1]}
         summaries = await asyncio.gather(*(self._summary(name, caller) for name in self._summaries))
         return screen | dict(zip(self._summaries, summaries, strict=True))
 
@@ -67,21 +79,3 @@ class HealthScreen:
             "links": links,
             "pipeline": status.get("pipeline"),
         }
-
-
-def own_findings(status: ClusterStatus, caller: Caller) -> Iterator[Document]:
-    """Yield the part of the verdict that concerns a restricted user."""
-    permission, texts = caller.permission, []
-    for fault in faults_in(status):
-        if fault.kind == "broker" and fault.cause == "problem":
-            texts.append("The broker has a problem, so readings and alarms may be late.")
-        elif fault.kind == "condition" and permission.may_define(fault.name):
-            texts.append(f"The condition {fault.name} delivers no alarms.")
-        elif fault.kind == "sink" and owner_of(status["sinks"][fault.name].get("client_id", "")) == permission.user:
-            texts.append(f"The sink {fault.name}, which forwards your data, does not deliver everything.")
-    for text in dict.fromkeys(texts):
-        yield {"level": "bad", "text": f"{text} The broker's operator can see why."}
-    for warning in warnings_in(status):
-        if warning.kind == "condition" and permission.may_define(warning.name):
-            state = "is paused" if warning.text.startswith(f"condition {warning.name} is paused") else "skips readings"
-            yield {"level": "warn", "text": f"The condition {warning.name} {state}.", "see": "alarms"}

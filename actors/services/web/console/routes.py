@@ -34,6 +34,7 @@ from actors.services.web.console.requests import Body, Name, Route, body_of, req
 from actors.services.web.console.sinks import SinksScreen
 from actors.services.web.console.watch import ClusterWatch
 from actors.services.web.guard import visitor_address
+from actors.services.web.session_records import SessionRecords
 from actors.services.web.sessions import CONSOLE_SESSIONS, AccessDenied
 from actors.services.web.site import Site
 from actors.services.web.visitors import VISITORS
@@ -78,10 +79,10 @@ class _Why(Body):
     number: Annotated[int, Meta(ge=0, le=SUBSCRIPTION_MASK)] | None = None
 
 
-def install(app: web.Application, site: Site) -> None:
+def install(app: web.Application, site: Site, records: SessionRecords) -> None:
     """Add the console's routes, if the cluster's data directory is on this machine."""
     if site.local:
-        access = Access(site)
+        access = Access(site, records)
         console, app[CONSOLE_SESSIONS] = _Console(site, access), access.sessions
         app.cleanup_ctx.append(console.running)
         app.router.add_get("/cluster", console.page)
@@ -146,10 +147,10 @@ class _Console:
                 if request.path == "/cluster-login":
                     await request.app[VISITORS].join(request, response, token)
                 return response
-            caller = await self._access.admit(_token(request))
-            if name == "logout":
-                self._access.sessions.log_out(_token(request))
+            if name == "logout":  # the page keeps only the login id while it waits for the server to return
+                await self._access.sessions.log_out(_token(request))
                 return _json({})
+            caller = await self._access.admit(_token(request))
             if name == "listen":
                 return await self._listen(request, caller)
             if name == "status":  # every open screen polls it
@@ -182,7 +183,7 @@ class _Console:
         return document
 
     async def _about(self, caller: Caller, _: Body) -> Document:
-        """Return the static settings that the console page needs.
+        """Return the settings that the console page needs.
 
         `option` is the --config option that selects this cluster on the command line. A map that nobody has set up
         may be empty, so a customer gets a link to it only if its devices send an attribute in `map_needs`.
@@ -195,6 +196,7 @@ class _Console:
             "name": config.name,
             "user": caller.session and caller.name,
             "view": caller.view_id,
+            "run": self._site.run_id,
             "operator": caller.is_operator,
             "may_operate": caller.may_operate,
             "defines": caller.permission.defines,

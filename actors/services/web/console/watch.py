@@ -15,12 +15,14 @@ from actors.services.web.site import Site
 from cluster.admin import Admin
 from cluster.config.sinks import SESSION_PREFIX
 from cluster.errors import KittiwakeError
-from cluster.health.verdict import Flow
+from cluster.health.verdict import Flow, faults_in, is_delay, warnings_in
 from cluster.messages.documents import ClientList, ClusterStatus, Document
 from cluster.wire.sink_queues import sink_id_of
 
 FRESH_S = 0.9
 """How long a coordinator response is cached. Each open console polls once a second."""
+CLIENTS_S = 2.0
+"""How long the verdict waits for the list of clients. It must appear even if a connection point hangs."""
 SAMPLE_S = 5.0
 SAMPLES: Final = 720
 DECISIONS: Final = 100
@@ -45,6 +47,8 @@ class ClusterWatch:
             status = None
             with contextlib.suppress(KittiwakeError):
                 status = await self.status()
+            findings = [] if status is None else faults_in(status) + warnings_in(status)
+            self._site.delivery.is_late = any(map(is_delay, findings))
             if status is not None or self._samples:
                 self._samples.append(sample_of(status, time.time(), self._samples))
             await asyncio.sleep(SAMPLE_S)
@@ -81,10 +85,15 @@ class ClusterWatch:
         return [row | {"name": name, "queued": queued.get(row.get("client_id", ""))} for name, row in rows.items()]
 
     async def cluster(self) -> Document:
-        status, clients = await self.status_with_links(), None
-        with contextlib.suppress(KittiwakeError):  # this screen must still work when a connection point hangs
-            clients = await self._clients("", "waiting")
-        return cluster_screen(status, clients, self._samples, time.time())
+        return cluster_screen(await self.status_with_links(), await self.longest_queues(), self._samples, time.time())
+
+    async def longest_queues(self) -> ClientList | None:
+        """Return the clients for which the most notifications wait, or None if a connection point does not answer."""
+        try:
+            async with asyncio.timeout(CLIENTS_S):
+                return await self._clients("", "waiting")
+        except KittiwakeError, TimeoutError:
+            return None
 
     async def size(self) -> Document:
         admin, status, explained = self.admin(), await self.status(), None
@@ -94,7 +103,8 @@ class ClusterWatch:
         except KittiwakeError as error:
             if "has no autoscaler" not in str(error):
                 raise
-        return size_screen([*self._samples, sample_of(status, time.time(), self._samples)], explained, operations)
+        screen = size_screen([*self._samples, sample_of(status, time.time(), self._samples)], explained, operations)
+        return screen | {"follows_load": status.get("follows_load", False)}
 
     async def clients(self, prefix: str, order: str, search: str, connected: bool | None) -> Document:
         busiest = await self.answers.get("busiest", lambda: self.admin().busiest(10), FRESH_S)

@@ -2,6 +2,8 @@
 
 const FIRST_DELAY_MS = 500;
 const LONGEST_DELAY_MS = 10_000;
+/** A silent connection is replaced only after this long, because a large frame on a slow link looks the same. */
+const REPLACE_MS = 30_000;
 
 /**
  * Connect to a path relative to the page. Returns a send function, which drops frames while disconnected.
@@ -10,10 +12,11 @@ const LONGEST_DELAY_MS = 10_000;
  * @param {() => void} listener.opened called for each new connection
  * @param {(frame: any) => void} listener.received
  * @param {(reason: string) => void} listener.closed gets the server's reason, which may be empty
- * @param {number} [listener.silenceMs] a connection without a frame for this long counts as lost
+ * @param {() => void} listener.fellSilent called when no frame has arrived for `silenceMs`
+ * @param {number} listener.silenceMs
  * @returns {(frame: object) => void}
  */
-export function keepConnected(path, { opened, received, closed, silenceMs }) {
+export function keepConnected(path, { opened, received, closed, fellSilent, silenceMs }) {
   const url = new URL(path, location.href).href.replace(/^http/, "ws");
   let delayMs = FIRST_DELAY_MS;
   let watchdog = 0;
@@ -34,7 +37,10 @@ export function keepConnected(path, { opened, received, closed, silenceMs }) {
 
   function expectFrame() {
     clearTimeout(watchdog);
-    if (silenceMs) watchdog = setTimeout(() => reconnect(""), silenceMs);
+    watchdog = setTimeout(() => {
+      watchdog = setTimeout(() => reconnect(""), REPLACE_MS - silenceMs);
+      fellSilent();
+    }, silenceMs);
   }
 
   /** @param {string} reason */

@@ -49,6 +49,7 @@ export function connection({ picture, past }, { status, lostSince, refusal, pace
   if (status?.cluster === "refused") return ["bad", say("status.refused")];
   if (lostSince !== null) return ["bad", say("status.lost", { time: timeText(lostSince, "time") })];
   if (!picture) return ["warn", say("status.connecting")];
+  if (status?.late) return ["warn", say("status.late")];
   if (!past) return ["good", say("status.live")];
   return pace ? ["good", say("status.replay", { pace: durationText(pace) })] : ["warn", say("status.past")];
 }

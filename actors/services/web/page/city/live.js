@@ -5,8 +5,8 @@ import { checkSession } from "./login.js";
 
 /** Minimum interval between queries. The server refuses more than ten per second. */
 const ASK_GAP_MS = 150;
-/** Connection timeout. The server sends a status frame every ten seconds. */
-const SILENCE_MS = 30_000;
+/** The connection counts as lost after this long without a frame. The server sends its status every three seconds. */
+const SILENCE_MS = 8000;
 /** Number of clock updates over which a replay's speed is measured. */
 const PACE_STEPS = 6;
 
@@ -40,7 +40,14 @@ export class Live {
     this.#question = { quantity, area };
     this.#send = keepConnected("live", {
       silenceMs: SILENCE_MS,
-      opened: () => this.#askNow(),
+      opened: () => {
+        if (this.status) checkSession(); // a restarted server may have other rules for logins
+        this.#askNow();
+      },
+      fellSilent: () => {
+        this.lostSince ??= (Date.now() - SILENCE_MS) / 1000;
+        changed();
+      },
       received: (frame) => {
         this.#take(frame);
         changed();

@@ -1,5 +1,5 @@
 // The login form, as a dialog over the public map or as a page of its own. A successful login reloads the page.
-import { storeToken } from "../account.js";
+import { finishLogouts, storeToken } from "../account.js";
 import { html, render } from "../vendor/lit-html.js";
 import { loadWords, say } from "./words.js";
 
@@ -64,6 +64,7 @@ function showForm(container, cancel) {
  * @param {string} body
  */
 async function logIn(body) {
+  await finishLogouts(); // sent later, they would end this login
   try {
     const response = await fetch("login", { method: "POST", body, headers: { "Content-Type": "application/json" } });
     const { error, code, token } = await response.json();

@@ -1,4 +1,5 @@
 // The live map's entry point: its state and its render function.
+import { reloadIfOutdated } from "../reloading.js";
 import { html, render } from "../vendor/lit-html.js";
 import { addressOf, readChoices } from "./choices.js";
 import { controls, tabs } from "./controls.js";
@@ -9,6 +10,7 @@ import { stationList, worstStations } from "./list.js";
 import { Live } from "./live.js";
 import { asksForLogin } from "./login.js";
 import { CityMap } from "./map.js";
+import { loadModule } from "./modules.js";
 import { alarmCounts, followAlarms, listedZones } from "./severity.js";
 import { legend, sentence, summary } from "./summary.js";
 import { isAir, loadWords, nameOf, say } from "./words.js";
@@ -33,8 +35,8 @@ const limits = new Map();
 let openStation = choices.station;
 /** The groups of limits that the server has described, or has been asked for. */
 let knownGroups = groupNames();
-/** The quantities of the last status frame that the page has acted on. */
-let announced = JSON.stringify(about.quantities.map(({ name }) => name));
+/** The server's start and the quantities, as of the last status frame that the page has acted on. */
+let announced = JSON.stringify([about.run, about.quantities.map(({ name }) => name)]);
 let spoken = { text: "", subject: "", atMs: 0 };
 /** @type {Partial<import("./types").Modules>} */
 const screens = {};
@@ -77,18 +79,12 @@ function applyChoices() {
 function lazy(name) {
   if (!requested.has(name)) {
     requested.add(name);
-    import(`./${name}.js`).then((module) => {
+    loadModule(name).then((module) => {
       screens[name] = module;
       draw();
-    }, () => reloadIfOutdated().then(() => setTimeout(() => requested.delete(name), REDRAW_MS)));
+    });
   }
   return screens[name];
-}
-
-/** Reload the page if the server no longer has its scripts, for example after an upgrade. */
-async function reloadIfOutdated() {
-  const response = await fetch(import.meta.url, { cache: "no-store" }).catch(() => null);
-  if (response?.status === 404) location.reload();
 }
 
 function togglePause() {
@@ -104,8 +100,8 @@ function groupNames() {
 }
 
 /**
- * Fetch the quantities and limits again. The server describes a group only once one of the visitor's stations is in it,
- * and by default a quantity once a station has sent it.
+ * Fetch the settings, quantities and limits again. The server describes a group only once one of the visitor's
+ * stations is in it, and by default a quantity once a station has sent it.
  * Drawing waits, so that no station is shown against the wrong limit.
  * @param {string[]} groups
  */
@@ -113,11 +109,22 @@ async function loadLimits(groups) {
   ready = false;
   /** @type {About | null} */
   const now = await fetch("about", { signal: AbortSignal.timeout(5000) }).then((response) => (response.ok ? response.json() : null)).catch(() => null);
+  if (now && now.run !== about.run) await adoptSettings(now);
   if (now) await adoptQuantities(now.quantities);
   knownGroups = new Set([...knownGroups, ...groupNames(), ...groups]);
   if (now === null) setTimeout(() => ([knownGroups, announced] = [groupNames(), ""]), REDRAW_MS);
   ready = true;
   applyChoices();
+}
+
+/** Take over the settings of a server that has restarted. @param {About} now */
+async function adoptSettings({ quantities, ...now }) {
+  // The page's security policy names the tiles, and the other two are set up only once.
+  const fixed = (/** @type {Partial<About>} */ { tiles, outlines, push }) => JSON.stringify([tiles, outlines, push]);
+  if (fixed(now) !== fixed(about)) location.reload();
+  await reloadIfOutdated();
+  Object.assign(about, now);
+  await loadWords(about.timezone, about.noun, isAir(about));
 }
 
 /** @param {Quantity[]} offered */
@@ -133,8 +140,9 @@ async function adoptQuantities(offered) {
 
 function draw() {
   if (!ready || asksForLogin(live.status)) return;
-  if (live.status && announced !== (announced = JSON.stringify(live.status.quantities))) return void loadLimits([]);
-  const picture = paused ?? live.picture;
+  if (live.status && announced !== (announced = JSON.stringify([live.status.run, live.status.quantities]))) return void loadLimits([]);
+  const latest = paused ?? live.picture;
+  const picture = about.quantities.some(({ name }) => name === latest?.question.quantity) ? latest : null;
   const groups = [...(picture?.rows.values() ?? [])].flatMap((row) => row[8]);
   if (groups.some((name) => !knownGroups.has(name))) return void loadLimits(groups);
   const quantity = quantityNamed((picture?.question ?? choices).quantity);

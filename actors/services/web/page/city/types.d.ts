@@ -23,6 +23,8 @@ export interface Limit extends Bounds { source: string | null; hours: number; gr
 export interface Quantity { name: string; unit: string; limits: Limit[] }
 
 export interface About {
+  /** Identifies the start of the server that has these settings. */
+  run: string;
   title: string | null;
   noun: Record<string, [singular: string, plural: string]>;
   timezone: string;
@@ -63,7 +65,10 @@ export interface Picture {
 
 export interface Status {
   cluster: "connecting" | "connected" | "unreachable" | "refused";
+  /** Whether the broker is overloaded or blocked. */
+  late: boolean;
   now: number;
+  run: string;
   quantities: string[];
   demo: { delivered?: number; matchers?: number } | null;
 }

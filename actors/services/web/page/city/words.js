@@ -33,7 +33,7 @@ let words = {};
 /** @type {Record<string, string>} The words for a station, which every text may use as placeholders. */
 let nouns = {};
 /** @type {Record<string, Intl.DateTimeFormat>} */
-const timeFormats = {};
+let timeFormats = {};
 export let timeZone = "UTC";
 
 /**
@@ -43,7 +43,7 @@ export let timeZone = "UTC";
  * @param {boolean} [ofAir] whether the default word is "station" rather than "device"
  */
 export async function loadWords(zone, noun = {}, ofAir = false) {
-  timeZone = zone;
+  [timeZone, timeFormats] = [zone, {}];
   document.documentElement.lang = language;
   words = await fetchPatiently(new URL(`../words/${language}.json`, import.meta.url));
   const usual = ofAir ? "noun" : "device";

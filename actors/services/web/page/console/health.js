@@ -2,7 +2,7 @@
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { link } from "./address.js";
-import { ago, capital, commandView, count, failureView, period, plural, severityView } from "./parts.js";
+import { ago, capital, commandView, count, failureView, period, plural, severityView, withCode } from "./parts.js";
 import { Query, session } from "./session.js";
 import { isFailing, stateView } from "./sinks.js";
 
@@ -42,7 +42,7 @@ function verdictView(findings) {
   return html`<ul class="answer ${findings[0].level}">
     <li><b>${findings[0].level === "bad" ? "No." : "This needs attention."}</b></li>
     ${findings.map(({ text, see }) =>
-      html`<li>${text} ${see ? html`<a href="#/${see === "alarms" ? "alarms?show=conditions" : see}">${LINK_TEXTS[see] ?? "See who"}</a>` : nothing}</li>`)}
+      html`<li>${withCode(text)} ${see ? html`<a href="#/${see === "alarms" ? "alarms?show=conditions" : see}">${LINK_TEXTS[see] ?? "See who"}</a>` : nothing}</li>`)}
   </ul>`;
 }
 
@@ -50,7 +50,7 @@ function verdictView(findings) {
 const card = (title, content) => html`<section class="card stack"><h2>${title}</h2>${content}</section>`;
 
 /** @param {string | undefined} text */
-const note = (text) => (text ? html`<p class="muted">${text}</p>` : nothing);
+const note = (text) => (text ? html`<p class="muted">${withCode(text)}</p>` : nothing);
 
 /** Return why a summary is missing, or null if it is there. @param {{unknown?: string}} summary */
 const known = ({ unknown }) => (unknown ? note(`Not known: ${unknown}.`) : null);

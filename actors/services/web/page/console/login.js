@@ -1,8 +1,8 @@
 // The login form, shown until the server accepts a key or a login.
 
-import { stopOthersAlarms } from "../account.js";
+import { finishLogouts, stopOthersAlarms } from "../account.js";
 import { html, nothing } from "../vendor/lit-html.js";
-import { capital } from "./parts.js";
+import { capital, withCode } from "./parts.js";
 import { ask, session, setToken } from "./session.js";
 
 let tried = false;
@@ -20,7 +20,9 @@ export function loginView(proceed) {
   const { error, users } = session.denied;
 
   async function logIn(/** @type {SubmitEvent} */ event) {
-    const answer = await ask("../cluster-login", fieldsOf(event));
+    const fields = fieldsOf(event);
+    await finishLogouts(); // sent later, they would end this login
+    const answer = await ask("../cluster-login", fields);
     if (answer.token) setToken(answer.token);
     else session.denied = { users, error: answer.error };
     proceed();
@@ -35,7 +37,7 @@ export function loginView(proceed) {
 
   return html`<section class="card stack login">
     <h1>Console</h1>
-    ${tried || session.token ? html`<p class="failure" role="alert">${capital(error)}.</p>` : nothing}
+    ${tried || session.token ? html`<p class="failure" role="alert">${withCode(capital(error))}.</p>` : nothing}
     ${users
       ? html`<form class="stack" method="post" @submit=${logIn}>
           <label>User <input name="user" autocomplete="username" autocapitalize="none" required></label>

@@ -29,6 +29,9 @@ export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 
 /** @param {string} text */
 export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
+/** Render a text of the server, which puts commands and settings in backticks. @param {string} text */
+export const withCode = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+
 /** @param {string} layer */
 export const layerName = (layer) => layer.replace("_", " ");
 
@@ -99,7 +102,7 @@ export function failureView({ failure, answered, data }) {
   if (!failure) return nothing;
   const { error, position } = failure;
   return html`<div class="failure" role="alert">
-    <p>${error}${data ? ". What you see is its last answer." : ""}</p>
+    <p>${position == null ? withCode(error) : error}${data ? ". What you see is its last answer." : ""}</p>
     ${position == null ? nothing : marked([...answered.text], position)}
   </div>`;
 }

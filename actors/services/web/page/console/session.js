@@ -3,6 +3,10 @@
 import { storedToken, storeToken } from "../account.js";
 
 const WAIT_LIMIT_MS = 30_000;
+const NO_ANSWER = "the web process does not answer";
+
+/** Aborts the queries in flight. A change is never aborted, because it may have been made. */
+let queries = new AbortController();
 
 export const session = {
   token: storedToken(),
@@ -29,20 +33,33 @@ export function post(name, body, signal) {
 /** Return the JSON of a response; any other text is an error. @param {Response} response @returns {Promise<any>} */
 export async function documentOf(response) {
   if (response.headers.get("Content-Type")?.includes("json")) return response.json();
+  if (response.status >= 502) return { error: NO_ANSWER }; // a proxy's error page
   return { error: (await response.text()).slice(0, 300) || `status ${response.status}` };
 }
 
-/** Return the server's answer, or `{error}`. @param {string} name @param {object} body @returns {Promise<any>} */
-export async function ask(name, body = {}) {
+/**
+ * Return the server's answer, or `{error}`.
+ * @param {string} name
+ * @param {object} body
+ * @param {AbortSignal[]} signals end the request early
+ * @returns {Promise<any>}
+ */
+export async function ask(name, body = {}, signals = []) {
   const token = session.token;
   try {
-    const response = await post(name, body, AbortSignal.timeout(WAIT_LIMIT_MS));
+    const response = await post(name, body, AbortSignal.any([AbortSignal.timeout(WAIT_LIMIT_MS), ...signals]));
     const answer = await documentOf(response);
     if (response.status === 403 && "users" in answer && token === session.token) session.denied = answer;
     return answer;
   } catch {
-    return { error: "the web process does not answer" };
+    return { error: NO_ANSWER };
   }
+}
+
+/** Give up the queries in flight, whose connections are dead, so that their screens report that and ask again. */
+export function abandonQueries() {
+  queries.abort();
+  queries = new AbortController();
 }
 
 /** Holds the response to the latest request of one kind. Requests run one at a time; stale responses are dropped. */
@@ -79,7 +96,7 @@ export class Query {
     let question, answer;
     do {
       question = this.#wanted;
-      answer = await ask(this.name, question);
+      answer = await ask(this.name, question, [queries.signal]);
     } while (!same(question, this.#wanted));
     this.failure = answer.error ? answer : null;
     if (!answer.error) this.data = answer;

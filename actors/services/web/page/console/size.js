@@ -28,7 +28,7 @@ export function view() {
     ? `matcher_copies=${grid.copies + 1}`
     : `${busiest.layer}s=${busiest.slices.at(-1) + 1}`;
   return html`
-    ${size.failure ? failureView(size) : answerView(autoscaler)}
+    ${size.failure ? failureView(size) : answerView(size.data)}
     <section class="card stack">
       <h2>Load since ${clock(times[0])}</h2>
       ${load}
@@ -54,8 +54,13 @@ function course(values, format) {
   return `${format(known.at(-1))} now, between ${format(Math.min(...known))} and ${format(Math.max(...known))}`;
 }
 
-/** @param {any} autoscaler */
-function answerView(autoscaler) {
+/** @param {{autoscaler: any, follows_load: boolean}} screen */
+function answerView({ autoscaler, follows_load }) {
+  if (follows_load) {
+    return html`<p class="answer">
+      <b>The cluster follows its load.</b> It adds processes while it stays busy, and removes them when it stays quiet.
+    </p>`;
+  }
   if (!autoscaler) return html`<p class="answer"><b>The sizes are set by hand.</b> The configuration names no autoscaler.</p>`;
   const { policy, mode, paused, trouble } = autoscaler;
   return html`<p class="answer ${trouble || paused ? "warn" : ""}">
