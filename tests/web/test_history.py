@@ -248,24 +248,28 @@ async def test_names_stay_text_in_the_sheet_and_in_its_file_name(tmp_path):
         assert file_name == "Pza-de-España-no2-7d.csv"
 
 
-@pytest.mark.parametrize(("query", "path"), [("chart", "/history?quantity=no2&"), ("track", "/track?")])
-async def test_an_answer_is_incomplete_if_the_filling_ends_during_its_query(tmp_path, monkeypatch, query, path):
-    original = getattr(follower.History, query)
+async def test_an_answer_has_what_the_output_has_or_reports_that_the_history_is_behind(tmp_path, monkeypatch):
+    monkeypatch.setattr(follower, "POLL_S", 3600)
+    monkeypatch.setattr(routes, "WAIT_LIMIT_S", 60)
+    chart, sheet = (f"/history{kind}?station=Retiro&quantity=no2" for kind in ("", ".csv"))
+    async with server(tmp_path) as http:
+        write(tmp_path, [reading(0, 1.5)])
+        answer = await (await http.get(chart)).json()
+        assert (answer["values"], answer["filling"]) == ([1.5], False)
+        write(tmp_path, [reading(HOUR, 2.5)])
+        assert "2.5" in await (await http.get(sheet)).text()
 
-    async def never_fills(history):
-        await asyncio.Event().wait()
+        async def fails(*_):
+            raise OSError("the output cannot be read")
 
-    async def then_filled(history, *arguments):
-        answer = await original(history, *arguments)
-        history.filling = False
-        return answer
+        async def never_ends(*_):
+            await asyncio.Event().wait()
 
-    monkeypatch.setattr(follower.History, "follow", never_fills)
-    monkeypatch.setattr(follower.History, query, then_filled)
-    async with (
-        LocalCluster() as cluster,
-        served(Site(config_of(tmp_path), cluster.connect)) as url,
-        aiohttp.ClientSession(url) as http,
-    ):
-        answers = [await (await http.get(f"{path}station=a")).json() for _ in range(2)]
-    assert [one["filling"] for one in answers] == [True, False]
+        for catch_up, wait_limit_s in ((fails, 60), (never_ends, 0.01)):
+            monkeypatch.setattr(follower.History, "catch_up", catch_up)
+            for name in ("WAIT_LIMIT_S", "CSV_WAIT_LIMIT_S"):
+                monkeypatch.setattr(routes, name, wait_limit_s)
+            for path in (chart, "/track?station=Retiro"):
+                assert (await (await http.get(path)).json())["filling"]
+            refused = await http.get(sheet)
+            assert (refused.status, await refused.json()) == (503, {"error": routes.BEHIND})

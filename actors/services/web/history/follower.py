@@ -77,6 +77,8 @@ log = logging.getLogger("kittiwake")
 POLL_S = 1.0
 IDLE_AFTER_S, IDLE_POLLS = 10.0, 4
 """Once the output has had no new rows for IDLE_AFTER_S, it is polled only every IDLE_POLLS times POLL_S."""
+REST_S = 0.05
+"""Minimum pause between two polls, however many requests ask for one."""
 STEP_ROWS = 50_000
 """Rows read from one exit point's log before moving on to the next one's."""
 RECENT_MAX: Final = 300
@@ -148,6 +150,8 @@ class History:
         """Whether the index of past readings is still catching up with the cluster's output log."""
         self.filled: Callable[[], None] = lambda: None
         """Called when the index has caught up after it was filling, or has a new quantity."""
+        self._poll_wanted = asyncio.Event()
+        self._next_poll: asyncio.Future[bool] | None = None  # whether it succeeds, if a request waits for it
         self.erasure_steps = 0
         """Grows whenever erased devices have left the index or the cluster, so that copies must be discarded."""
         self._noticed: tuple[str, list[str]] | None = None
@@ -297,15 +301,31 @@ class History:
     async def follow(self) -> None:
         """Keep the index up to date until cancelled."""
         while True:
-            await self.update()
-            await asyncio.sleep(POLL_S * (1 if time.monotonic() - self._added_s < IDLE_AFTER_S else IDLE_POLLS))
+            self._poll_wanted.clear()
+            awaited, self._next_poll = self._next_poll, None
+            has_succeeded = await self.update()
+            if awaited is not None:
+                awaited.set_result(has_succeeded)
+            await asyncio.sleep(REST_S)
+            is_idle = time.monotonic() - self._added_s >= IDLE_AFTER_S
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._poll_wanted.wait(), POLL_S * (IDLE_POLLS if is_idle else 1))
 
-    async def update(self) -> None:
-        """Like `catch_up`, but use a recent listing of object storage, and log a failure once instead of raising it."""
+    async def becomes_current(self, wait_limit_s: float) -> bool:
+        """Have `follow` index what the output has now, and return whether it has done so in time."""
+        polled = self._next_poll = self._next_poll or asyncio.get_running_loop().create_future()
+        self._poll_wanted.set()
+        await asyncio.wait([polled], timeout=wait_limit_s)
+        return polled.done() and polled.result()
+
+    async def update(self) -> bool:
+        """Like `catch_up`, but use a recent listing of object storage. After a failure, log it and return False."""
         try:
             await self.catch_up(self._max_age_s)
         except (KittiwakeError, OSError, sqlite3.Error) as error:
             self._warn(f"is not up to date: {error}")
+            return False
+        return True
 
     async def catch_up(self, max_age_s: float = 0.0) -> None:
         """Index all readings committed to the output log. Raises OutputError, OSError or sqlite3.Error."""

@@ -27,6 +27,9 @@ from cluster.readings.limits import Limits, load_limits
 
 WAITING_MAX, WAITING_PER_ADDRESS = 200, 20
 """Maximum requests waiting for the index, in total and per address. Further requests get status 503."""
+WAIT_LIMIT_S, CSV_WAIT_LIMIT_S = 1.0, 20.0
+"""How long a request waits for the index to catch up with the output."""
+BEHIND = "the history has not caught up with the stored readings, so the file would be incomplete; try again later"
 NO_PAST = "this user reads no stored publications (the key 'past' of its role)"
 NO_LOGIN = "the history needs a login (POST /login), because the public map's user (web.user) is missing or disabled"
 
@@ -80,8 +83,9 @@ class ChartRoutes:
         self._waiting = waiting
 
     async def as_json(self, request: web.Request) -> web.Response:
-        was_filling = self._history.filling  # it may end during the query, whose answer is then incomplete
-        _, (step_s, points), changes = await self._chart(request)
+        async with self._admitted(request, ChartRequest) as asked:
+            is_current = await self._history.becomes_current(WAIT_LIMIT_S)
+            (step_s, points), changes = await self._chart(asked)
         document = {
             "step": step_s,
             "times": [point.time_ms / 1000 for point in points],
@@ -89,33 +93,35 @@ class ChartRoutes:
             "lows": [point.low for point in points],
             "highs": [point.high for point in points],
             "complete": self._config.output.all,
-            "filling": was_filling or self._history.filling,
+            "filling": not is_current,
         }
         if changes:
             document["changes"] = _in_seconds(changes)
         return _response(msgspec.json.encode(document), "application/json")
 
     async def as_csv(self, request: web.Request) -> web.Response:
-        asked, chart, changes = await self._chart(request)
+        async with self._admitted(request, ChartRequest) as asked:
+            if not await self._history.becomes_current(CSV_WAIT_LIMIT_S):
+                raise _refusal(web.HTTPServiceUnavailable, BEHIND)
+            chart, changes = await self._chart(asked)
         response = _response(csv_of(chart, asked.station, asked.quantity, self._history.zone, changes), "text/csv")
         response.headers["Content-Disposition"] = attachment(asked.station, asked.quantity, asked.days)
         return response
 
     async def track(self, request: web.Request) -> web.Response:
-        was_filling = self._history.filling
         async with self._admitted(request, TrackRequest) as asked:
+            is_current = await self._history.becomes_current(WAIT_LIMIT_S)
             positions, states = await self._history.track(asked.station, asked.days, asked.until_ms)
         document = {
             "positions": [(time_ms / 1000, *place) for time_ms, place in positions],
             "states": [(name, _in_seconds(changes)) for name, changes in states.items()],
-            "filling": was_filling or self._history.filling,
+            "filling": not is_current,
         }
         return _response(msgspec.json.encode(document), "application/json")
 
-    async def _chart(self, request: web.Request) -> tuple[ChartRequest, Chart, list[Report]]:
-        async with self._admitted(request, ChartRequest) as asked:
-            query = asked.station, asked.quantity, asked.days, asked.until_ms
-            return asked, await self._history.chart(*query), await self._history.changes(*query)
+    async def _chart(self, asked: ChartRequest) -> tuple[Chart, list[Report]]:
+        query = asked.station, asked.quantity, asked.days, asked.until_ms
+        return await self._history.chart(*query), await self._history.changes(*query)
 
     @contextlib.asynccontextmanager
     async def _admitted[R: TrackRequest](self, request: web.Request, kind: type[R]) -> AsyncIterator[R]:

@@ -40,7 +40,7 @@ type Position = tuple[float, float]
 @dataclass(slots=True)
 class _Absent:
     whereabouts: Whereabouts
-    updating: asyncio.Task[None] | None = None
+    updating: asyncio.Task[bool] | None = None
     updated_s: float = -math.inf
 
     async def update(self) -> None:
