@@ -3,6 +3,8 @@
 Stations with a current reading cover their quadrant too, because most devices publish without announcing. Visitors get
 the sources' positions, but not their client ids or details. An announcement of a quantity and a position counts like a
 reading of both. A position among the details is in no reading, so it counts like one without a quantity.
+
+In a response whose area crosses the date line, longitudes continue beyond 180 degrees.
 """
 
 import asyncio
@@ -104,9 +106,15 @@ class Coverage:
                 one for one in found if one and is_place(one.south, one.west) and is_place(one.north, one.east)
             }
         regions = self._regions[query.quantity]
-        area = _extent(regions | stations) if query.area is None else Box(*query.area)
+        if query.area is None:
+            everything = regions | stations
+            area = _narrower(_extent(everything), _extent(_east_of(0, everything)))
+        else:
+            area = Box(*query.area)._replace(east=query.area.continued_east)
         if area is None or not area.size:
             return {"area": None, "count": 0, "sources": [], "gaps": []}
+        if area.east > 180:
+            regions, stations = _east_of(area.west, regions), _east_of(area.west, stations)
         shown = sorted(
             one
             for one in regions
@@ -115,6 +123,18 @@ class Coverage:
         gaps = find_gaps(area, [*shown, *stations], LEVELS)
         step = math.ceil(len(shown) / SOURCES_MAX) or 1
         return {"area": area, "count": len(shown), "sources": shown[::step], "gaps": gaps}
+
+
+def _east_of(longitude: float, boxes: set[Box]) -> set[Box]:
+    """Move the boxes that are west of a longitude by a whole turn."""
+    return {one._replace(west=one.west + 360, east=one.east + 360) if one.east < longitude else one for one in boxes}
+
+
+def _narrower(plain: Box | None, turned: Box | None) -> Box | None:
+    """Return the extent across the date line if that is clearly the narrower one, beyond any rounding error."""
+    if plain is None or turned is None:
+        return plain
+    return turned if turned.east - turned.west < plain.east - plain.west - MARGIN_DEGREES else plain
 
 
 def _extent(boxes: set[Box]) -> Box | None:

@@ -15,7 +15,7 @@ SMALLEST_SPAN = 2.0**-7
 
 
 class Area(NamedTuple):
-    """A bounding box in degrees, including its edges."""
+    """A bounding box in degrees, including its edges. It crosses the date line if `west` is greater than `east`."""
 
     south: float
     west: float
@@ -23,25 +23,37 @@ class Area(NamedTuple):
     east: float
 
     def check(self) -> None:
-        if not (-90 <= self.south <= self.north <= 90 and -180 <= self.west <= self.east <= 180):
-            raise ValueError("an area is south, west, north, east in degrees, with south <= north and west <= east")
+        if not (-90 <= self.south <= self.north <= 90 and abs(self.west) <= 180 and abs(self.east) <= 180):
+            raise ValueError("an area is south, west, north, east in degrees, with south <= north")
+
+    @property
+    def crosses_date_line(self) -> bool:
+        return self.west > self.east
+
+    @property
+    def continued_east(self) -> float:
+        """The eastern edge, counted on beyond 180 degrees if the box crosses the date line."""
+        return self.east + 360 if self.crosses_date_line else self.east
 
     def contains(self, latitude: float | None, longitude: float | None) -> bool:
         """Return whether a position is inside the box. An unknown position is not."""
         if latitude is None or longitude is None:
             return False
-        return self.south <= latitude <= self.north and self.west <= longitude <= self.east
+        is_between = any(self.west <= one <= self.continued_east for one in (longitude, longitude + 360))
+        return self.south <= latitude <= self.north and is_between
 
     def widened(self) -> Area:
         """Enlarge the box to a grid whose cells are about half its size, so that similar boxes become equal."""
-        span = max(self.north - self.south, self.east - self.west, SMALLEST_SPAN)
+        span = max(self.north - self.south, self.continued_east - self.west, SMALLEST_SPAN)
         cell = 2.0 ** (math.floor(math.log2(span)) - 1)
-        return Area(
+        wide = Area(
             max(-90.0, math.floor(self.south / cell) * cell),
             max(-180.0, math.floor(self.west / cell) * cell),
             min(90.0, math.ceil(self.north / cell) * cell),
             min(180.0, math.ceil(self.east / cell) * cell),
         )
+        have_edges_met = self.crosses_date_line and not wide.crosses_date_line
+        return wide._replace(west=-180.0, east=180.0) if have_edges_met else wide
 
 
 class MapQuery(NamedTuple):

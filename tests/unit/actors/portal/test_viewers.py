@@ -108,6 +108,21 @@ def test_the_filter_of_a_widened_area_matches_the_corners_of_the_area_whatever_t
             assert not matches({"a": 1, "lat": lat, "lon": lon})
 
 
+def test_an_area_across_the_date_line_has_both_sides_also_when_it_is_widened():
+    rng = random.Random(1)
+    for _ in range(100):
+        east, west = sorted(side * (180 - 10 ** rng.uniform(-4, 2.5)) for side in (-1, 1))
+        area = Area(1, west, 2, east)
+        area.check()
+        wide = area.widened()
+        matches = parse(MapQuery("no2", wide).filter("lat", "lon")).matches
+        for lon in (west, 180, -180, east):
+            assert area.contains(1.5, lon)
+            assert wide.contains(1.5, lon)
+            assert matches({"no2": 1, "lat": 1.5, "lon": lon})
+        assert not area.contains(1.5, (west + east) / 2)
+
+
 def test_beyond_the_limit_of_pictures_new_areas_get_the_whole_city():
     portal = new_portal()
     viewer = portal.join("here")

@@ -16,7 +16,9 @@ export function clustered(stations, radius, zoom) {
   const points = stations.map((station, rank) => ({ station, rank })).sort((a, b) => (a.station.name < b.station.name ? -1 : 1));
   // A single level as large as the map, because the library's levels are whole numbers and the map's are not.
   // The library drops longitudes beyond 180°, which a map of the Pacific has.
-  const turn = stations.some(({ place }) => Math.abs(place[1]) > 180) ? 180 * Math.sign(stations[0].place[1]) : 0;
+  const longitudes = stations.map(({ place }) => place[1]);
+  const [west, east] = [Math.min(...longitudes), Math.max(...longitudes)];
+  const turn = west < -180 || east > 180 ? (west + east) / 2 : 0;
   const index = new Supercluster({ maxZoom: 0, extent: 256 * 2 ** zoom, radius }).load(
     points.map(({ station: { place } }, id) => ({ type: "Feature", properties: { id }, geometry: { type: "Point", coordinates: [place[1] - turn, place[0]] } })),
   );

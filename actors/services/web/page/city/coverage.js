@@ -42,18 +42,19 @@ export function coverageLegend(found) {
  * @param {L.LayerGroup} layer
  * @param {Area} examined
  * @param {Coverage} coverage
+ * @param {number} turn the degrees to add to longitudes, for the copy of the map that is in view
  */
-export function drawSources(layer, examined, coverage) {
+export function drawSources(layer, examined, coverage, turn) {
   const L = window.L;
   /** @type {(box: Area) => [number, number][]} */
-  const corners = ([south, west, north, east]) => [[south, west], [north, east]];
+  const corners = ([south, west, north, east]) => [[south, west + turn], [north, east + turn]];
   /** @param {string} className */
   const style = (className) => ({ className, pane: "coverage", interactive: false, radius: 6 });
   L.rectangle(corners(examined), style("examined")).addTo(layer);
   for (const gap of coverage.gaps) L.rectangle(corners(gap), style("gap")).addTo(layer);
   for (const box of coverage.sources) {
     const isPoint = box[0] === box[2] && box[1] === box[3];
-    (isPoint ? L.circleMarker([box[0], box[1]], style("source")) : L.rectangle(corners(box), style("source"))).addTo(layer);
+    (isPoint ? L.circleMarker(corners(box)[0], style("source")) : L.rectangle(corners(box), style("source"))).addTo(layer);
   }
   return coverage.sources.flatMap(corners);
 }

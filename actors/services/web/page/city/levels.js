@@ -126,7 +126,8 @@ export const classOf = ({ old, level, state = null, quantity = "" }) =>
 export function covers(area, latitude, longitude) {
   if (!area || latitude === null || longitude === null) return !area;
   const [south, west, north, east] = area;
-  return south <= latitude && latitude <= north && west <= longitude && longitude <= east;
+  const isBetween = west <= east ? west <= longitude && longitude <= east : west <= longitude || longitude <= east;
+  return south <= latitude && latitude <= north && isBetween;
 }
 
 /**

@@ -47,6 +47,8 @@ export class CityMap {
   #world;
   /** @type {L.LatLngBounds | null} All stations seen so far. */
   #extent = null;
+  /** @type {L.LatLngBounds | null} The area of a link, until the visitor moves the view. */
+  #framed = null;
   /** Whether the view still fits itself to the stations; it stops when the visitor moves it. */
   #automatic = true;
   #fitting = false;
@@ -99,11 +101,11 @@ export class CityMap {
     for (const line of Object.values(this.#lines)) line.addTo(map);
     map.on("moveend", () => {
       if (this.#fitting) return;
-      [this.#automatic, this.#following, this.#followed] = [false, false, null];
+      [this.#automatic, this.#following, this.#followed, this.#framed] = [false, false, null, null];
       on.moved();
     });
     new ResizeObserver(() => {
-      this.#fit(this.#followed ?? (this.#automatic ? this.#extent : null));
+      this.#fit(this.#followed ?? (this.#automatic ? this.#extent : this.#framed));
       on.redraw();
     }).observe(element);
     this.#loadOutline([]);
@@ -116,12 +118,10 @@ export class CityMap {
   /** @returns {Area} The visible area, rounded to about ten metres. */
   get area() {
     const view = this.#map.getBounds();
-    /** @type {(degrees: number, most: number) => number} */
-    const edge = (degrees, most) => Number(Math.max(-most, Math.min(most, degrees)).toFixed(4));
-    // An area cannot cross 180°, so it has all longitudes if the stations do.
-    const crosses = this.#extent && (this.#extent.getWest() < -180 || this.#extent.getEast() > 180);
-    const [west, east] = crosses ? [-180, 180] : [view.getWest(), view.getEast()];
-    return [edge(view.getSouth(), 90), edge(west, 180), edge(view.getNorth(), 90), edge(east, 180)];
+    const [[south, west], [north, east]] = [view.getSouthWest(), view.getNorthEast()].map(({ lat, lng }) =>
+      nearest([Math.max(-90, Math.min(90, lat)), lng], 0).map((degrees) => Number(degrees.toFixed(4))));
+    const isWholeTurn = view.getEast() - view.getWest() >= 360 || west === east;
+    return isWholeTurn ? [south, -180, north, 180] : [south, west, north, east];
   }
 
   /**
@@ -130,7 +130,9 @@ export class CityMap {
    */
   frame(area) {
     [this.#automatic, this.#following, this.#followed] = [!area, !area && this.#selected !== null, null];
-    this.#fit(area ? L.latLngBounds([area[0], area[1]], [area[2], area[3]]) : this.#extent);
+    if (!area) return this.#fit(this.#extent);
+    const [south, west, north, east] = area;
+    this.#fit((this.#framed = L.latLngBounds([south, west], [north, west > east ? east + 360 : east])));
   }
 
   /**
@@ -153,6 +155,9 @@ export class CityMap {
     }
     if (picture?.question.area) this.#automatic = false;
     this.#include(stations.map(({ place }) => place));
+    // The map repeats every 360°. A station that crosses the date line must stay in the copy that is in view.
+    const centre = this.#map.getCenter().lng;
+    for (const station of stations) station.place = nearest(station.place, centre);
     const selectedPlace = stations.find(({ name }) => name === selected)?.place;
     this.#selectedLongitude = selectedPlace?.[1];
     this.#select(selected, selectedPlace, area !== null);
@@ -222,10 +227,12 @@ export class CityMap {
    * @param {Coverage | null} coverage
    */
   drawCoverage(coverage) {
-    if (this.#coverage.text === (this.#coverage.text = JSON.stringify(coverage))) return;
+    const middle = coverage?.area ? (coverage.area[1] + coverage.area[3]) / 2 : 0;
+    const turn = Math.round(nearest([0, middle], this.#map.getCenter().lng)[1] - middle);
+    if (this.#coverage.text === (this.#coverage.text = JSON.stringify([coverage, turn]))) return;
     const layer = this.#coverage.layer.clearLayers();
     if (!coverage?.area) return;
-    this.#include(this.#on.lazy("coverage")?.drawSources(layer, coverage.area, coverage) ?? []);
+    this.#include(this.#on.lazy("coverage")?.drawSources(layer, coverage.area, coverage, turn) ?? []);
   }
 
   /**
@@ -251,8 +258,9 @@ export class CityMap {
     const { x, y } = this.#map.invalidateSize({ animate: false }).getSize();
     // On a phone, the buttons and the legend cover a larger share of the map.
     const [top, bottom] = [Math.max(0.1 * y, 68), Math.max(0.16 * y, 88)];
+    const isSpot = bounds?.getSouthWest().equals(bounds.getNorthEast()); // a single station needs its surroundings
     /** @type {L.FitBoundsOptions} */
-    const roomy = { paddingTopLeft: [0.08 * x, top], paddingBottomRight: [0.08 * x, bottom], maxZoom: 16 };
+    const roomy = { paddingTopLeft: [0.08 * x, top], paddingBottomRight: [0.08 * x, bottom], maxZoom: isSpot ? 15 : 16 };
     if (bounds && x && y) this.#map.fitBounds(bounds, { animate: false, ...(this.#automatic || this.#followed ? roomy : {}) });
     this.#fitting = false;
   }
