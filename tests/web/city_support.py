@@ -1,6 +1,7 @@
 """The helpers that `test_city.py` shares with other test modules."""
 
 import contextlib
+import os
 import time
 
 from actors.services.web.site import Site
@@ -13,6 +14,7 @@ from tests.support.web.history import write
 
 LARO = list(CityGenerator(57 * READINGS_AN_HOUR))
 
+PHONE = 390, 844
 FITS = "document.documentElement.scrollWidth <= innerWidth"
 MARKERS = """() => [...document.querySelectorAll(".pin .disc")].map((disc) => ({
   station: disc.dataset.station,
@@ -20,6 +22,12 @@ MARKERS = """() => [...document.querySelectorAll(".pin .disc")].map((disc) => ({
   count: 1 + Number(disc.dataset.more.replace(",", "")),
   z: Number(disc.closest(".pin").style.zIndex),
 }))"""
+
+
+async def photograph(page, name):
+    if folder := os.environ.get("MAP_SCREENSHOTS"):
+        await page.wait_for_timeout(1000)
+        await page.screenshot(path=f"{folder}/{name}.png")
 
 
 @contextlib.asynccontextmanager

@@ -4,7 +4,6 @@
 """
 
 import contextlib
-import os
 import random
 import re
 import sqlite3
@@ -24,7 +23,7 @@ from cluster.output.rows import Row, table_of
 from cluster.readings.reading import ReadingColumns
 from tests.support.waiting import deadline
 from tests.support.web.browser import accessibility_findings, opened
-from tests.web.city_support import MARKERS, city
+from tests.web.city_support import MARKERS, city, photograph
 from tests.web.console_site import console_of
 from tests.web.fleet_site import fleet_of, json_when, truck
 from tests.web.support import STORED, asking, check_screen, frame_with, store
@@ -191,12 +190,6 @@ def test_a_device_record_of_the_last_release_has_its_last_coordinates():
     former = device_index.Device("van", 9, values={"lat": (60, 9), "lon": (25, 9)})
     record = msgspec.msgpack.encode(msgspec.to_builtins(former)[:-1])
     assert msgspec.msgpack.decode(record, type=device_index.Device).position(ReadingColumns()) == (9, 9, 60, 25)
-
-
-async def photograph(page, name):
-    if folder := os.environ.get("MAP_SCREENSHOTS"):
-        await page.wait_for_timeout(1000)
-        await page.screenshot(path=f"{folder}/{name}.png")
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@
     alarm_keys       prints an alarm's key without the parts that would locate a hidden device
     zones            their zones, and who may see them
     whereabouts      whether a visitor sees where an alarm's device is
+    notifiable       whether a visitor can get any alarm
     push/            sends those alarms to visitors' phones
     coverage         lists the announced sources, and the gaps between them
     history/         each station's past readings, for charts

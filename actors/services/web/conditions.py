@@ -23,6 +23,7 @@ from actors.services.sinks.alarms import condition_of
 from actors.services.web import users
 from actors.services.web.alarm_keys import printed_key
 from actors.services.web.files import StaticBody
+from actors.services.web.notifiable import Notifiable, notifiable
 from actors.services.web.portal.alarm_log import (
     DISCARDS,
     PERIOD_S,
@@ -104,9 +105,12 @@ class ConditionAlarms:
         if not (is_brief := "brief" in request.query):
             self._past_wanted.set()
         _, zones = await asyncio.gather(self.active(), self._visible_zones())
+        if not is_brief and (station := request.query.get("station")) is not None:
+            return StaticBody(self._document(station), "application/json").response(request, "no-store")
         made_s, body = self._bodies.get(is_brief, (0, None))
         if body is None or time.monotonic() - made_s > FRESH_S:
-            body = StaticBody(self._brief(zones) if is_brief else self._document(), "application/json")
+            document = self._brief(zones, await self._notifiable()) if is_brief else self._document()
+            body = StaticBody(document, "application/json")
             self._bodies[is_brief] = time.monotonic(), body
         return body.response(request, "no-store")
 
@@ -129,6 +133,18 @@ class ConditionAlarms:
             name: one for name, one in visible.items() if settings.conditions is None or name in settings.conditions
         }
 
+    async def _notifiable(self) -> Notifiable | None:
+        """Return what the visitor's phone can get, or None without `web.push` and while the conditions are unknown."""
+        settings = self._site.config.web
+        if not settings.push:
+            return None
+        if not self._site.local:
+            return "nothing"
+        await self._zones.refresh()
+        if (rules := self._zones.alarm_rules) is None:
+            return None
+        return notifiable(rules, await self._visitor.permission(users.POLL_S), settings)
+
     def _located(self, alarm: Alarm, result: AlarmResult) -> Alarm:
         if alarm.kind == "when":
             rule = self._zones.rules.get(alarm.condition)
@@ -136,17 +152,20 @@ class ConditionAlarms:
             alarm.values = {name: alarm.values[name] for name in values_beside(alarm.place, rule, alarm.values)}
         return alarm
 
-    def _brief(self, zones: dict[str, ZoneRule]) -> bytes:
+    def _brief(self, zones: dict[str, ZoneRule], notifies: Notifiable | None) -> bytes:
         ranked = [(severity_rank(one.severity), one.station or "") for one in self._active.starts.values()]
         worst = {station: SEVERITIES[rank] for rank, station in sorted(ranked) if station}
         counts = {"active_count": len(ranked), "severities": Counter(SEVERITIES[rank] for rank, _ in ranked)}
         drawn = {"zones": [(name, one.digest) for name, one in zones.items()]} if zones else {}
-        return msgspec.json.encode({"state": self._state, **counts, "stations": list(worst.items()), **drawn})
+        offered = {"notifies": notifies} if notifies else {}
+        stations = list(worst.items())
+        return msgspec.json.encode({"state": self._state, **counts, "stations": stations, **drawn, **offered})
 
-    def _document(self) -> bytes:
-        starts = self._active.starts.values()
+    def _document(self, station: str | None = None) -> bytes:
+        starts = [one for one in self._active.starts.values() if station in (None, one.station)]
+        past = self._log if station is None else self._log.of_station(station)
         listed = heapq.nlargest(ACTIVE_MAX, starts, key=lambda one: (severity_rank(one.severity), one.since_s))
-        active, ended = alarms_of(listed, self._located), self._log.ended(self._active, time.time(), self._located)
+        active, ended = alarms_of(listed, self._located), past.ended(self._active, time.time(), self._located)
         document = {
             "state": self._state,
             "past": "partial" if self._log.overflowed else self._past,

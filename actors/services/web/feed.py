@@ -7,8 +7,10 @@ queued, as happens while a new subscription receives the retained readings.
 
 import asyncio
 import logging
+import operator
 import sys
 from collections.abc import Callable
+from functools import reduce
 from typing import Literal
 
 import msgspec
@@ -163,6 +165,7 @@ class Feed:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._read(client))
             seeking = tasks.create_task(self._seek_quantities(client))
+            probing = tasks.create_task(self._seek_values(client))
             locating = tasks.create_task(self._follow_positions(client))
             subscribed: dict[Picture, asyncio.Task[None]] = {}
             try:
@@ -173,7 +176,7 @@ class Feed:
                         subscribed[picture] = tasks.create_task(self._subscribe(client, picture))
                     await self._next_change()
             finally:
-                for task in (seeking, locating, *subscribed.values()):
+                for task in (seeking, probing, locating, *subscribed.values()):
                     task.cancel()
                 # otherwise each subscription would wait for an unreachable cluster to confirm its end
                 await client.close()
@@ -213,6 +216,19 @@ class Feed:
             except (FilterError, RefusedError) as error:
                 self._warn(f"the map finds no new quantities: {error}")
                 await asyncio.sleep(REFUSED_RETRY_S)
+
+    async def _seek_values(self, client: Client) -> None:
+        """Subscribe to all configured quantities while the map is empty, so that a page can open one with values."""
+        await asyncio.sleep(RETRY_S)  # the selected quantity usually has some
+        if self._portal.measured or not (names := sorted(self._history.quantities.configured)):
+            return
+        wanted = reduce(operator.or_, (F[name].exists() for name in names))
+        try:
+            async with await client.subscribe(wanted, policy="drop_oldest", initial="valid", wakes=False):
+                while not self._portal.measured:
+                    await asyncio.sleep(RETRY_S)
+        except (FilterError, RefusedError) as error:
+            self._warn(f"the map cannot look for a quantity with values: {error}")
 
     async def _follow_positions(self, client: Client) -> None:
         """Subscribe to all positions, if the visitor may see those from readings without the selected quantity."""

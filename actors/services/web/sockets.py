@@ -68,6 +68,7 @@ class VisitorSockets:
             "run": self._site.run_id,
             "demo": self._site.demo,
             "quantities": self._about.offered(self._quantities),
+            "measured": self._portal.measured,
         }
 
     async def serve(self, request: web.Request) -> web.WebSocketResponse:

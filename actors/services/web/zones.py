@@ -18,6 +18,7 @@ import msgspec
 
 from actors.broker.clients.admin_client import open_admin
 from actors.services.web.files import StaticBody
+from actors.services.web.notifiable import AlarmRule, alarm_rule_of
 from actors.services.web.site import Site
 from cluster.admin import Admin
 from cluster.conditions.definition import digest, read_definition
@@ -68,13 +69,15 @@ class ConditionZones:
     def __init__(self, site: Site) -> None:
         self._site = site
         self.rules: dict[str, ZoneRule] = {}
+        self.alarm_rules: list[AlarmRule] | None = None
+        """With `web.push`, the conditions that raise alarms, with or without zones. None until they are known."""
         self._loading: asyncio.Task[None] | None = None
         self._loaded_s = -math.inf
         self._outlines: dict[str, Outlines] = {}  # by digest
         self._encoding = asyncio.Lock()
 
     async def refresh(self) -> None:
-        """Bring `rules` up to date, unless that takes long."""
+        """Bring `rules` and `alarm_rules` up to date, unless that takes long."""
         is_idle = self._loading is None or self._loading.done()
         if self._site.local and is_idle and time.monotonic() - self._loaded_s > FRESH_S:
             self._loading = asyncio.create_task(self._load())
@@ -114,11 +117,14 @@ class ConditionZones:
 
     async def _load(self) -> None:
         with contextlib.suppress(KittiwakeError):  # the pages report that the cluster does not answer
-            rules = {}
+            rules, alarm_rules = {}, []
             async for one in in_turns(await self._admin().conditions()):
                 is_candidate = one["kind"] != "shared" and _MAY_HAVE_ZONES.search(one["text"])
                 if is_candidate and (rule := _zone_rule(one["name"], one["text"], tuple(one["of"]), one["receives"])):
                     rules[one["name"]] = rule
+                if self._site.config.web.push and (alarm_rule := alarm_rule_of(one)):
+                    alarm_rules.append(alarm_rule)
+            self.alarm_rules = alarm_rules
             self.rules, digests = rules, {one.digest for one in rules.values()}
             self._outlines = {name: one for name, one in self._outlines.items() if name in digests}
         self._loaded_s = time.monotonic()

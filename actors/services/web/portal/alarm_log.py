@@ -130,6 +130,11 @@ class AlarmLog:
             del self._results[next(iter(self._results))]
             self.overflowed = True
 
+    def of_station(self, station: str) -> AlarmLog:
+        log = AlarmLog()
+        log._results = {identity: one for identity, one in self._results.items() if one.station == station}
+        return log
+
     def ended(self, active: ActiveAlarms, now_s: float, located: Locator = lambda alarm, _: alarm) -> list[Alarm]:
         """Return the alarms that are no longer active and have a result in the last PERIOD_S, newest first."""
         started: dict[AlarmId, AlarmResult] = {}

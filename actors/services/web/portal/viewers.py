@@ -85,6 +85,11 @@ class Portal:
         self._status = b""
         self._completed: dict[Picture, bool] = {}  # ready since the last refresh; True if the cluster refused it
 
+    @property
+    def measured(self) -> list[str]:
+        """The quantities of which any station has a reading."""
+        return [quantity for quantity, stations in self.city.items() if stations.rows]
+
     def join(self, address: str, user: str = "") -> Viewer:
         """Admit a viewer. Raises RefusedError at the address's limit, or at the user's share of the total."""
         limit, address_limit = self._settings.viewers, self._settings.viewers_per_address

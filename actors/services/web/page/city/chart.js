@@ -5,6 +5,7 @@ import { exact, isPollutant, rounded, timeText, timeZone } from "./words.js";
 /** @typedef {[time: number, value: number, lowest?: number, highest?: number]} Point */
 
 const HEIGHT = 180;
+const HOUR_S = 3600;
 const DAY_S = 86_400;
 const FONT = "12px Inter, system-ui, sans-serif";
 
@@ -32,7 +33,11 @@ export class Chart {
       legend: { show: false },
       cursor: { y: false, drag: { x: false }, points: { show: false } },
       tzDate: (time) => uPlot.tzDate(new Date(1000 * time), timeZone),
-      scales: { y: { range: (_, low, high) => this.#range(low, high) } },
+      scales: {
+        // The library would give a single reading an axis of years.
+        x: { range: ({ data: [times] }, from, to) => (times.length === 1 ? [times[0] - HOUR_S, times[0] + HOUR_S] : [from, to]) },
+        y: { range: (_, low, high) => this.#range(low, high) },
+      },
       axes: [
         { ...axis, size: 26, space: 70, grid: { show: false }, values: (_, times) => timeLabels(times) },
         { ...axis, size: 40, grid: { stroke: () => colour("--line"), width: 1 }, values: (_, ticks) => ticks.map(exact) },

@@ -29,7 +29,7 @@ export function readChoices({ quantities }) {
 
 /**
  * Return the relative URL for these choices.
- * @param {Choices} choices
+ * @param {Omit<Choices, "quantity"> & { quantity: string | null }} choices
  */
 export function addressOf(choices) {
   const { days } = choices;
@@ -40,11 +40,12 @@ export function addressOf(choices) {
 }
 
 /**
+ * An area crosses the date line if its west is greater than its east.
  * @param {string} text
  * @returns {Area | null}
  */
 function parseArea(text) {
   const [south, west, north, east] = text.split(",").map(Number);
-  const valid = -90 <= south && south < north && north <= 90 && -180 <= west && west < east && east <= 180;
+  const valid = -90 <= south && south < north && north <= 90 && Math.abs(west) <= 180 && Math.abs(east) <= 180 && west !== east;
   return valid ? [south, west, north, east] : null;
 }

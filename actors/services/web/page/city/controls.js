@@ -1,7 +1,7 @@
 // The controls for quantity, limit and area.
 import { html } from "../vendor/lit-html.js";
 import { MEANS_HOURS } from "./choices.js";
-import { chosenLimit, parseBounds, usualHours } from "./levels.js";
+import { parseBounds, usualHours } from "./levels.js";
 import { boundsText, exact, isPollutant, nameOf, say, symbolOf } from "./words.js";
 /** @import { Area, Choices, Choose, Limit, Quantity } from "./types" */
 
@@ -25,12 +25,13 @@ export function tabs(label, options, chosen, pick) {
 /**
  * @param {Quantity[]} quantities
  * @param {Quantity} quantity the chosen one
+ * @param {Limit | null} limit
  * @param {Choices} choices
  * @param {Choose} choose
  * @param {() => Area} visibleArea
  * @param {boolean} states whether the quantity is a state, which has no limit
  */
-export function controls(quantities, quantity, choices, choose, visibleArea, states) {
+export function controls(quantities, quantity, limit, choices, choose, visibleArea, states) {
   return html`<section class="controls card" aria-label=${say("choices")}>
     ${tabs(
       say("pollutant"),
@@ -38,7 +39,7 @@ export function controls(quantities, quantity, choices, choose, visibleArea, sta
       quantity.name,
       (name) => name !== quantity.name && choose({ quantity: name, limit: null, hours: null }),
     )}
-    ${states ? html`<span class="limit spacer"></span>` : limitFields(quantity, choices, choose)}
+    ${states ? html`<span class="limit spacer"></span>` : limitFields(quantity, limit, choices, choose)}
     ${tabs(say("area"), [[false, say("area.everywhere")], [true, say("area.map")]], choices.area !== null, (follows) =>
       choose({ area: follows ? visibleArea() : null }),
     )}
@@ -48,11 +49,11 @@ export function controls(quantities, quantity, choices, choose, visibleArea, sta
 /**
  * Render the fields for the bounds, and the choice of a listed limit.
  * @param {Quantity} quantity
+ * @param {Limit | null} limit
  * @param {Choices} choices
  * @param {Choose} choose
  */
-function limitFields(quantity, choices, choose) {
-  const limit = chosenLimit(quantity, choices);
+function limitFields(quantity, limit, choices, choose) {
   const hours = limit?.hours ?? choices.hours ?? usualHours(quantity);
   const listed = [limit?.low, limit?.value].map((bound) => String(bound ?? ""));
   const [low, high] = limit && !limit.source ? ["", ...(choices.limit ?? "").split("..")].slice(-2) : listed;

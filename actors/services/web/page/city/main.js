@@ -11,7 +11,8 @@ import { Live } from "./live.js";
 import { asksForLogin } from "./login.js";
 import { CityMap } from "./map.js";
 import { loadModule } from "./modules.js";
-import { alarmCounts, followAlarms, listedZones } from "./severity.js";
+import { betterQuantity, isQuantityFixed, lacksMeans } from "./opening.js";
+import { alarmCounts, followAlarms, listedZones, severityOf } from "./severity.js";
 import { legend, sentence, summary } from "./summary.js";
 import { isAir, loadWords, nameOf, say } from "./words.js";
 /** @import { About, Choose, Limit, Picture, Quantity, Scene } from "./types" */
@@ -33,6 +34,8 @@ let paused = null;
 const limits = new Map();
 /** @type {string | null} The station whose panel is on the screen. */
 let openStation = choices.station;
+/** The class of `main` that the page was last scrolled for. */
+let shownLayout = layout();
 /** The groups of limits that the server has described, or has been asked for. */
 let knownGroups = groupNames();
 /** The server's start and the quantities, as of the last status frame that the page has acted on. */
@@ -56,12 +59,13 @@ function choose(changes) {
   choices = { ...choices, ...changes };
   // A wall display keeps its URL, so that a reload restores its setup. The Back button closes a station.
   if (!choices.wall && addressOf(choices) !== addressOf(before)) {
-    history[choices.station === before.station ? "replaceState" : "pushState"](null, "", addressOf(choices));
+    // An empty map leaves the quantity open, for the first one that gets readings.
+    const isOpen = live.status?.measured.length === 0 && !isQuantityFixed() && !changes.quantity && !changes.limit;
+    const address = addressOf({ ...choices, quantity: isOpen ? null : choices.quantity });
+    history[choices.station === before.station ? "replaceState" : "pushState"](null, "", address);
   }
   if (changes.area === null) map.frame(null);
   applyChoices();
-  // On a phone, the alarms are above the map and the stations below it.
-  if ("alarms" in changes) document.querySelector(".details > .tabs")?.scrollIntoView({ block: "nearest" });
 }
 
 function applyChoices() {
@@ -141,6 +145,11 @@ async function adoptQuantities(offered) {
 function draw() {
   if (!ready || asksForLogin(live.status)) return;
   if (live.status && announced !== (announced = JSON.stringify([live.status.run, live.status.quantities]))) return void loadLimits([]);
+  const better = paused || choices.wall ? undefined : betterQuantity(live);
+  if (better && better === quantityNamed(better).name) {
+    choices = { ...choices, quantity: better };
+    return applyChoices();
+  }
   const latest = paused ?? live.picture;
   const picture = about.quantities.some(({ name }) => name === latest?.question.quantity) ? latest : null;
   const groups = [...(picture?.rows.values() ?? [])].flatMap((row) => row[8]);
@@ -149,7 +158,12 @@ function draw() {
   const chosen = quantityNamed(choices.quantity);
   limits.set(chosen, chosenLimit(chosen, choices));
   const wallClock = live.status && live.lostSince === null ? live.status.now : Date.now() / 1000;
-  const scene = sceneOf(picture, quantity, limits.get(quantity) ?? null, wallClock);
+  const currentScene = () => sceneOf(picture, quantity, limits.get(quantity) ?? null, wallClock);
+  let scene = currentScene();
+  if (quantity === chosen && choices.limit === null && lacksMeans(scene)) {
+    limits.set(chosen, null);
+    scene = currentScene();
+  }
   const city = map.outline.name;
   const title = about.title ?? (city && isAir(about) ? say("title.of", { city }) : say("title"));
   document.title = `${nameOf(quantity.name)} · ${title}`;
@@ -163,8 +177,8 @@ function draw() {
   const credit = credits.filter(Boolean).join(" · ");
   render(
     html`${header(title, scene, live, choices, { paused: paused !== null, toggle: togglePause })}
-      <main class=${choices.alarms && choices.station === null ? "alarms-first" : ""} data-quantity=${quantity.name} data-area=${picture?.question.area?.join() ?? ""}>
-        ${choices.wall ? "" : controls(about.quantities, chosen, choices, choose, () => map.area, scene.states)}
+      <main class=${layout()} data-quantity=${quantity.name} data-area=${picture?.question.area?.join() ?? ""}>
+        ${choices.wall ? "" : controls(about.quantities, chosen, limits.get(chosen) ?? null, choices, choose, () => map.area, scene.states)}
         ${summary(scene, alarmCounts(() => choose({ alarms: true, station: null })))}
         <section class="map card" aria-label=${say("map")}>
           ${mapElement}
@@ -181,18 +195,35 @@ function draw() {
   );
   const selected = scene.marks.find(({ name }) => name === choices.station);
   map.drawTrack((choices.station !== null && screens.station?.positions()) || [], selected);
+  scrollToDetails();
   moveFocus();
+}
+
+/** Return the class that orders the cards on a phone. The alarms and a station's panel are on the first screen. */
+function layout() {
+  return choices.station !== null ? "station-first" : choices.alarms ? "alarms-first" : "";
+}
+
+/** Follow the details when a phone's layout moves them. */
+function scrollToDetails() {
+  if (shownLayout === (shownLayout = layout())) return;
+  if (shownLayout) scrollTo(0, 0);
+  else document.querySelector(".details > .tabs")?.scrollIntoView({ block: "center" });
 }
 
 /** @param {Scene} scene */
 function details(scene) {
   const { wall, station, days, alarms } = choices;
   if (wall) return worstStations(scene);
-  if (station !== null && screens.station) return screens.station.stationPanel(scene, station, days, choose, draw);
+  if (station !== null && screens.station) {
+    const listsAlarms = alarms || severityOf([{ name: station }]);
+    const ownAlarms = listsAlarms ? lazy("conditions")?.stationAlarms(station, draw) : "";
+    return screens.station.stationPanel(scene, station, days, ownAlarms, choose, draw);
+  }
   return html`${tabs(say("list"), [[false, say("stations")], [true, say("alarms")]], alarms, (alarms) => choose({ alarms }))}
     ${live.status?.demo?.delivered && !screens.station ? html`<p class="muted">${say("demo.hint")}</p>` : ""}
     ${alarms ? screens.push?.pushForm(scene, draw) : ""}
-    ${alarms ? screens.conditions?.conditionAlarms(screens.alarms?.alarmList(scene, draw), choose, draw) : stationList(scene, choices.find, choose)}`;
+    ${alarms ? screens.conditions?.conditionAlarms(screens.alarms?.alarmList(scene, draw), Boolean(screens.push?.promises()), choose, draw) : stationList(scene, choices.find, choose)}`;
 }
 
 /**

@@ -2,6 +2,7 @@
 import { addressOf, notes, request, stop, stored, STORED } from "../phone.js";
 import { html } from "../vendor/lit-html.js";
 import { session } from "./login.js";
+import { notifiable } from "./severity.js";
 import { language, say } from "./words.js";
 
 /** @typedef {{ station?: string, circle?: { lat: number, lon: number, metres: number } }} Choice */
@@ -67,10 +68,16 @@ function act(action, redraw = () => {}) {
   });
 }
 
+/** Return whether the form offers notifications, or reports that they are on. */
+export const promises = () => supported && ["alarms", "stations"].includes(notifiable() ?? "");
+
 /** @param {import("./types").Scene} scene @param {() => void} redraw */
-export function pushForm({ marks }, redraw) {
+export function pushForm(scene, redraw) {
+  const [on, offer] = [supported && stored(), notifiable()];
+  if (!on && !offer) return "";
+  if (!on && offer === "nothing") return html`<p class="muted">${say("push.nothing")}</p>`;
   if (!supported) return html`<p class="muted">${say("push.unsupported")}</p>`;
-  const on = stored();
+  if (offer === "alarms") kind = "all";
   const submit = (/** @type {SubmitEvent} */ event) => {
     event.preventDefault();
     const station = new FormData(/** @type {HTMLFormElement} */ (event.target)).get("station")?.toString();
@@ -78,15 +85,19 @@ export function pushForm({ marks }, redraw) {
     act(() => asking.then(async () => register(+kind ? { circle: await circleHere(1000 * +kind) } : { station }, false)), redraw);
   };
   const select = (/** @type {Event} */ { target }) => ((kind = /** @type {HTMLSelectElement} */ (target).value), redraw());
-  const kinds = [["all", say("push.all")], ["station", say("push.station")], ...RADII_KM.map((km) => [`${km}`, say("push.circle", { km })])];
-  const { station, circle } = on?.choice ?? {};
+  const byPlace = [["station", say("push.station")], ...RADII_KM.map((km) => [`${km}`, say("push.circle", { km })])];
+  const kinds = [["all", say("push.all")], ...(offer === "stations" ? byPlace : [])];
+  const { station, circle } = (on && on.choice) || {};
+  const choice = station ?? (circle ? say("push.circle", { km: circle.metres / 1000 }) : say("push.all"));
+  // Another user's registration follows that user's permission, which this page does not know.
+  const isIdle = on && on.user === session.user && (offer === "nothing" || (offer === "alarms" && station !== undefined));
   return html`<form class="push" @submit=${submit}>
     ${on
-      ? html`<p>${say("push.on", { choice: station ?? (circle ? say("push.circle", { km: circle.metres / 1000 }) : say("push.all")) })}</p>
+      ? html`<p class=${isIdle ? "warn" : ""}>${say(isIdle ? "push.idle" : "push.on", { choice })}</p>
           ${on.user === session.user ? html`<button type="button" @click=${() => act(() => renew(true), redraw)}>${say("push.test")}</button>` : html`<p class="warn">${say(on.user ? "push.user" : "push.public", { user: on.user ?? "" })}</p>`}
           <button type="button" @click=${() => act(stop, redraw)}>${say("push.stop")}</button>`
       : html`<select aria-label=${say("push.which")} @change=${select}>${kinds.map(([value, text]) => html`<option value=${value} ?selected=${value === kind}>${text}</option>`)}</select>
-          ${kind === "station" ? html`<select name="station" required aria-label=${say("push.station")}>${stationsOf(marks).map((name) => html`<option value=${name}>${name}</option>`)}</select>` : ""}
+          ${kind === "station" ? html`<select name="station" required aria-label=${say("push.station")}>${stationsOf(scene).map((name) => html`<option value=${name}>${name}</option>`)}</select>` : ""}
           <button>${say("push.start")}</button>`}
     <p aria-live="polite" class=${pending ? "muted" : "warn"}>${pending ? say("loading") : note}</p>
   </form>`;
@@ -95,9 +106,10 @@ export function pushForm({ marks }, redraw) {
 /** @type {Set<string>} New stations are appended, so that the selected option keeps its name. */
 const offered = new Set();
 
-/** @param {import("./types").Mark[]} marks */
-function stationsOf(marks) {
-  for (const name of marks.map((mark) => mark.name).sort()) offered.add(name);
+/** @param {import("./types").Scene} scene */
+function stationsOf({ marks, picture }) {
+  const others = picture?.others.map(([name]) => name) ?? [];
+  for (const name of [...marks.map((mark) => mark.name), ...others].sort()) offered.add(name);
   return [...offered];
 }
 

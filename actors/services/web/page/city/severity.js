@@ -17,6 +17,9 @@ export function followAlarms(redraw) {
 /** @returns {[condition: string, digest: string][] | undefined} the conditions whose zones the visitor may see */
 export const listedZones = () => brief.document?.zones;
 
+/** @returns {"nothing" | "alarms" | "stations" | undefined} as `Notifiable` in actors/services/web/notifiable.py */
+export const notifiable = () => brief.document?.notifies;
+
 /** Return the highest severity among these stations' alarms, or "". @param {{name: string}[]} some */
 export const severityOf = (some) => SEVERITIES.find((one) => some.some(({ name }) => stations.get(name) === one)) ?? "";
 

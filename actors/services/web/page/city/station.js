@@ -33,10 +33,11 @@ export const positions = () => tracked.document?.positions ?? [];
  * @param {Scene} scene
  * @param {string} station
  * @param {number} days
+ * @param {unknown} alarms the list of the station's alarms
  * @param {Choose} choose
  * @param {() => void} redraw
  */
-export function stationPanel(scene, station, days, choose, redraw) {
+export function stationPanel(scene, station, days, alarms, choose, redraw) {
   const { quantity, limit } = scene;
   const mark = scene.marks.find(({ name }) => name === station);
   const query = new URLSearchParams({ station, quantity: quantity.name, days: `${days}` });
@@ -82,6 +83,7 @@ export function stationPanel(scene, station, days, choose, redraw) {
         ${mark?.place ? html`<p class="muted position">${positionText(mark.place, scene.now - mark.located)}</p>` : ""}
       </div>
     </div>
+    ${alarms}
     ${hasValues || tracked.document?.states.length ? tabs(say("span"), SPANS_DAYS.map((span) => [span, say(`span.${span}`)]), days, (days) => choose({ days })) : ""}
     ${isState ? "" : numbers()}
     ${statesOf(quantity.name, hasValues ? mark : undefined).map(([name, changes]) =>

@@ -39,8 +39,9 @@ export function sentence({ picture, marks, limit, quantity, states }) {
   const compared = marks.filter((mark) => isCurrent(mark) && mark.limit).length;
   if (!limit || !compared) return say("sentence.reporting", { count: total });
   const values = { count: marks.filter(isBeyond).length, total: compared, limit: `${exact(limit.value ?? 0)}\u00a0${quantity.unit}` };
-  if (!isCeiling(limit)) return say(compared === 1 ? "sentence.only-outside" : "sentence.outside", values);
-  return say(compared === 1 ? "sentence.only" : "sentence.above", values).trim();
+  if (compared > 1) return say(isCeiling(limit) ? "sentence.above" : "sentence.outside", values).trim();
+  const single = marks.length === 1 ? "sentence.only" : "sentence.one";
+  return say(isCeiling(limit) ? single : `${single}-outside`, values).trim();
 }
 
 /**
@@ -74,6 +75,7 @@ export function summary(scene, alarms) {
     <h2 id="sentence">${sentence(scene)}</h2>
     ${boundsInUse(scene)}
     <p class="muted">${limit ? `${limitText(limit)}.` : ""} ${left ? say("not-counted", { count: left }) : ""}</p>
+    ${!limit && !scene.states && quantity.limits.length ? html`<p class="muted">${say("note.no-means", { count: quantity.limits[0].hours })}</p>` : ""}
     ${note ? html`<p class="muted">${say(`note.${note}`)}</p>` : ""}
     ${alarms}
   </section>`;

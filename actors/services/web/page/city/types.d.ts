@@ -70,6 +70,8 @@ export interface Status {
   now: number;
   run: string;
   quantities: string[];
+  /** The quantities of which any station has a reading. */
+  measured: string[];
   demo: { delivered?: number; matchers?: number } | null;
 }
 
