@@ -112,14 +112,14 @@ async def test_a_customer_gets_only_its_own_tracks_states_and_crossings(tmp_path
 
 
 def test_the_manual_has_the_settings_that_are_tested(tmp_path):
-    limits, config = map(yaml.safe_load, blocks(manual_page("how-to/show-a-fleet.md"), "yaml"))
+    limits, config, _ = map(yaml.safe_load, blocks(manual_page("how-to/show-a-fleet.md"), "yaml"))
     assert (
         limits
         == {"limits": trucks.LIMITS}
         == yaml.safe_load(blocks(manual_page("reference/limit-values.md"), "yaml")[0])
     )
     assert len(limits_from(limits, "manual").families()) == 1
-    assert config_from(config).web.noun == trucks.settings(tmp_path)["noun"]
+    assert config_from({"web": config["web"]}).web.noun == trucks.settings(tmp_path)["noun"]
 
 
 def test_changes_and_crossings_do_not_depend_on_the_order_of_arrival(tmp_path):

@@ -38,7 +38,7 @@ from tests.support.sinks import FAST_RETRY_S, Receiver
 from tests.support.waiting import deadline, until
 from tests.support.web import push
 from tests.support.web.browser import CHROMIUM, FLAGS, WAIT_LIMIT_MS, accessibility_findings, served
-from tests.support.web.push import PushService, address_at, push_settings, register
+from tests.support.web.push import SUBSCRIBE, PushService, address_at, push_settings, register
 from tests.web.fleet_site import WARM, Fleet, fleet_of, set_users, truck
 from tests.web.support import log_in
 
@@ -496,13 +496,6 @@ async def test_a_second_server_stands_by_and_a_missing_one_is_reported(tmp_path,
         await screens_become(service, first=["warm: city-1"], second=["warm: city-1"])
         monkeypatch.setattr(sinks, "SILENT_MS", -1)
         await row_when(fleet, lambda row: row["error"] == "the web server does not report")
-
-
-SUBSCRIBE = """(({ endpoint, ...keys }) => {
-  const subscription = { endpoint, toJSON: () => ({ keys }), unsubscribe: async () => true };
-  PushManager.prototype.subscribe = PushManager.prototype.getSubscription = async () => subscription;
-})(%s)"""
-"""Chromium would subscribe at Google's service."""
 
 
 @pytest.mark.slow

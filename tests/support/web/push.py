@@ -15,6 +15,11 @@ from tests.support.waiting import deadline
 
 KEY, AUTH = ec.generate_private_key(ec.SECP256R1()), secrets.token_bytes(16)
 PUBLIC = KEY.public_key().public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
+SUBSCRIBE = """(({ endpoint, ...keys }) => {
+  const subscription = { endpoint, toJSON: () => ({ keys }), unsubscribe: async () => true };
+  PushManager.prototype.subscribe = PushManager.prototype.getSubscription = async () => subscription;
+})(%s)"""
+"""Chromium would subscribe at Google's service."""
 
 
 def encoded(data):
