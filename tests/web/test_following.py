@@ -26,11 +26,12 @@ from cluster.testing import LocalCluster
 from tests.support.brokers.edge import edge_broker
 from tests.support.fault_proxy import FaultProxy
 from tests.support.sinks import Receiver, publish
+from tests.support.waiting import deadline
 from tests.support.web.browser import opened
 from tests.web.city_support import city
 from tests.web.console_site import console_of, fleet_console_of
 from tests.web.fleet_site import set_users, truck
-from tests.web.support import BOSS, check_screen, log_in
+from tests.web.support import BOSS, check_screen, frame_with, log_in
 from tests.web.trucks import SINGLE
 
 FLEET = {"readings": {"station": "truck"}, "quantities": ["temp"]}
@@ -232,6 +233,8 @@ async def test_the_headers_show_warnings(tmp_path, browser, monkeypatch):
 
 
 async def test_the_status_is_answered_even_if_the_broker_hangs(tmp_path, monkeypatch):
+    for name in ("SAMPLE_S", "HUNG_S"):
+        monkeypatch.setattr(watch, name, 0.05)
     async with console_of(tmp_path) as console:
         monkeypatch.setattr(watch, "CLIENTS_S", 0.01)
         monkeypatch.setattr(console.cluster.admin, "clients", lambda *_, **__: asyncio.Event().wait())
@@ -239,6 +242,9 @@ async def test_the_status_is_answered_even_if_the_broker_hangs(tmp_path, monkeyp
         monkeypatch.setattr(health, "VERDICT_S", 0.01)
         monkeypatch.setattr(console.cluster.admin, "status", asyncio.Event().wait)
         assert (await console.ask("status", 503))["error"] == "the broker does not answer"
+        async with console.http.ws_connect("/live") as websocket, deadline():
+            while not (await frame_with(websocket, "status"))["status"]["late"]:
+                pass
 
 
 @pytest.mark.slow

@@ -23,6 +23,8 @@ FRESH_S = 0.9
 """How long a coordinator response is cached. Each open console polls once a second."""
 CLIENTS_S = 2.0
 """How long the verdict waits for the list of clients. It must appear even if a connection point hangs."""
+HUNG_S = 3.0
+"""After this long without the coordinator's response, the map no longer claims to be live."""
 SAMPLE_S = 5.0
 SAMPLES: Final = 720
 DECISIONS: Final = 100
@@ -44,14 +46,23 @@ class ClusterWatch:
     async def run(self) -> None:
         """Sample the load and layer sizes every SAMPLE_S until cancelled, even if no console is open."""
         while True:
-            status = None
-            with contextlib.suppress(KittiwakeError):
-                status = await self.status()
-            findings = [] if status is None else faults_in(status) + warnings_in(status)
-            self._site.delivery.is_late = any(map(is_delay, findings))
+            status = await self._check_delivery()
             if status is not None or self._samples:
                 self._samples.append(sample_of(status, time.time(), self._samples))
             await asyncio.sleep(SAMPLE_S)
+
+    async def _check_delivery(self) -> ClusterStatus | None:
+        """Update what the map shows of the verdict. Return the status, or None if the coordinator does not respond."""
+        delivery = self._site.delivery
+        hanging = asyncio.get_running_loop().call_later(HUNG_S, setattr, delivery, "is_late", True)
+        try:
+            status = await self.status()
+        except KittiwakeError:
+            return None
+        finally:
+            hanging.cancel()
+        delivery.is_late = any(map(is_delay, faults_in(status) + warnings_in(status)))
+        return status
 
     async def status(self) -> ClusterStatus:
         return await self.answers.get("status", lambda: self.admin().status(), FRESH_S)

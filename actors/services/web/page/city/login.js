@@ -40,7 +40,10 @@ export function asksForLogin(status) {
 async function leave() {
   await logOut(() => {
     shown = "logout";
-    render(html`<main class="login card"><h1>${say("login.left")}</h1><p role="status">${say("login.left-offline")}</p></main>`, document.body);
+    render(
+      html`<main class="login card"><section><h1>${say("login.left")}</h1><p role="status">${say("login.left-offline")}</p></section></main>`,
+      document.body,
+    );
   });
   location.reload();
 }
