@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from cluster.interest.cards import SourceCard
+from cluster.language.geo import is_position
 
 LEVELS_MAX: Final = 9
 """The last level then has 256 by 256 quadrants."""
@@ -61,7 +62,9 @@ def region_of(card: SourceCard, latitude: str = "lat", longitude: str = "lon") -
     latitudes, longitudes = card.range(latitude), card.range(longitude)
     if latitudes is None or longitudes is None:
         return None
-    return Box(latitudes[0], longitudes[0], latitudes[1], longitudes[1])
+    region = Box(latitudes[0], longitudes[0], latitudes[1], longitudes[1])
+    is_point = (region.south, region.west) == (region.north, region.east)
+    return None if is_point and not is_position(region.south, region.west) else region
 
 
 def find_gaps(area: Box, regions: Iterable[Box], levels: int = 4) -> list[Box]:

@@ -17,6 +17,7 @@ from playwright.async_api import expect
 from actors.services.web.console.devices import index as device_index
 from actors.services.web.console.devices import scanning
 from actors.services.web.history import index
+from actors.services.web.history.timelines import Selection, Timeline
 from actors.services.web.portal.positions import POSITION, ROLLOVER_S, TrackerClocks, fix_time_s
 from cluster.helpers import log_once
 from cluster.output.rows import Row, table_of
@@ -57,7 +58,7 @@ async def offered(http):
 
 
 def mixed_fleet(now):
-    van = [at("van", now - 30, 60, speed=30), at("van", now - 20, 61), at("van", now - 10, 0, 0, speed=0)]
+    van = [at("van", now - 30, 60, speed=30), at("van", now - 20, 61), at("van", now - 10, 5.3e-6, 1.07e-5, speed=0)]
     return [*van, at("cow", now, 62, battery=90), at("bus", now, "63.5", "25", speed=9)]
 
 
@@ -192,6 +193,19 @@ def test_a_device_record_of_the_last_release_has_its_last_coordinates():
     assert msgspec.msgpack.decode(record, type=device_index.Device).position(ReadingColumns()) == (9, 9, 60, 25)
 
 
+def test_lost_fixes_that_an_earlier_release_has_stored_are_no_positions(tmp_path):
+    lost, key = (5.3e-6, 1.07e-5), Timeline("position", "", "van")
+    assert device_index.Device("van", 9, fix=device_index.Fix(9, 9, *lost)).position(ReadingColumns()) is None
+    index.prepare(path := tmp_path / "index.sqlite", ["speed"])
+    with index.transaction(path, writes=True) as history:
+        history.timelines.add({key: {1: (60, 25), 2: lost, 3: (60, 25), 4: (61, 25), 5: (-90, -180)}}, 99)
+        history.database.execute("pragma user_version = 2")
+    index.prepare(path, ["speed"])
+    with index.transaction(path) as history:
+        assert history.timelines.sample([Selection(key)], 0, 9, 99) == [(1, [60, 25]), (4, [61, 25])]
+        assert history.timelines.newest(key) == [(4, [61, 25])]
+
+
 @pytest.mark.slow
 async def test_a_herd_of_2000_without_a_quantity_is_on_the_map(tmp_path, browser):
     rng, now = random.Random(1), int(time.time())
@@ -254,7 +268,7 @@ async def test_a_track_across_180_degrees_takes_the_short_way(tmp_path, browser,
 @pytest.mark.slow
 async def test_the_console_shows_the_last_known_position(tmp_path, browser):
     now = int(time.time())
-    sent = [at("van", now - 600, "60.17", "24.94"), at("van", now - 5 * 3600, 59), at("van", now, 0, 0, speed=3)]
+    sent = [at("van", now - 600, "60.17", "24.94"), at("van", now - 5 * 3600, 59), at("van", now, 1e-5, 0, speed=3)]
     store(tmp_path, [(30 - number, one) for number, one in enumerate(sent)])
     async with console_of(tmp_path) as console, opened(browser, f"{console.url}/cluster#{console.key}") as page:
         await page.get_by_role("navigation").get_by_role("link", name="Devices").click()

@@ -5,7 +5,9 @@ import random
 
 import pytest
 
-from cluster.interest.gaps import Box, find_gaps
+from cluster.interest.cards import SourceCard
+from cluster.interest.gaps import Box, find_gaps, region_of
+from cluster.language import parse
 
 AREA = Box(0, 0, 8, 8)
 
@@ -35,3 +37,9 @@ def test_gaps_are_disjoint_and_exactly_the_rest_of_large_regions(seed):
         lat, lon = rng.uniform(0, 8), rng.uniform(0, 8)
         in_gap, in_region = (any(s < lat < n and w < lon < e for s, w, n, e in boxes) for boxes in (gaps, regions))
         assert in_gap != in_region
+
+
+def test_a_source_that_announces_a_lost_fix_has_no_region():
+    texts = ("lat == 0 and lon == 0.00001", "lat == 0 and lon == 9", "lat between 0 and 1 and lon == 0")
+    cards = [SourceCard("p", 0, parse(text).normal_form) for text in texts]
+    assert [region_of(card) for card in cards] == [None, Box(0, 9, 0, 9), Box(0, 0, 1, 0)]

@@ -24,6 +24,8 @@ FORMAT: Final = 3
 """The file format version (SQLite's user_version). Earlier formats have no owners and no parts (`owners.py`)."""
 TIMELINES_FORMAT: Final = 2
 """The first format with the tables of `timelines`."""
+LOST_FIXES_FORMAT: Final = 2
+"""The format whose timelines may have lost fixes as positions."""
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 SERIES_MAX = 200_000
@@ -105,7 +107,10 @@ def prepare(path: Path, quantities: Collection[str]) -> None:
     """
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with contextlib.closing(sqlite3.connect(path)) as database, database:
-        if _check_format(database, path) < TIMELINES_FORMAT and database.execute("pragma table_info(upto)").fetchall():
+        found = _check_format(database, path)
+        if found == LOST_FIXES_FORMAT:
+            timelines.Timelines(database).delete_lost_fixes()
+        if found < TIMELINES_FORMAT and database.execute("pragma table_info(upto)").fetchall():
             database.execute("delete from upto")
         database.executescript(_SCHEMA)
         if set(quantities) - {name for (name,) in database.execute("select name from quantity")}:

@@ -12,6 +12,7 @@ from typing import Any, Final, Literal, NamedTuple, get_args
 import msgspec
 
 from actors.services.web.history.parts import new_id
+from cluster.language.geo import is_position
 
 TIMELINES_MAX = 400_000
 """Maximum number of timelines. Reports for further ones are skipped."""
@@ -102,6 +103,14 @@ class Timelines:
             if (new := self.id_of(copy) or self._new_timeline(copy)) is not None:
                 execute("replace into report select ?, time, value, changed from report where timeline = ?", (new, old))
                 execute(_CORRECT_CHANGED_FLAGS, (new, -LATEST_MS, LATEST_MS))
+
+    def delete_lost_fixes(self) -> None:
+        """Delete the stored pairs that are no position, such as those near 0, 0. This reads all positions."""
+        execute = self._database.execute
+        self._database.create_function("is_position", 1, lambda value: is_position(*msgspec.json.decode(value)))
+        for (number,) in execute("select id from timeline where kind = 'position'").fetchall():
+            if execute("delete from report where timeline = ? and not is_position(value)", (number,)).rowcount:
+                execute(_CORRECT_CHANGED_FLAGS, (number, -LATEST_MS, LATEST_MS))
 
     def _new_timeline(self, key: Timeline) -> int | None:
         if (number := new_id(self._database, "timeline", key.station, TIMELINES_MAX)) is not None:

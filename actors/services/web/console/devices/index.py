@@ -22,6 +22,7 @@ from actors.services.web.coverage import OLD_S_MIN
 from actors.services.web.history.index import OutputPosition
 from actors.services.web.portal.positions import position_in
 from actors.services.web.portal.series import HOUR_S
+from cluster.language.geo import is_position
 from cluster.language.normal import Value
 from cluster.messages.conditions import RetiredDevice
 from cluster.messages.erasures import ErasureRequest
@@ -146,7 +147,8 @@ class Device(msgspec.Struct, array_like=True):
         pair = [self.values.get(name, (None, 0.0)) for name in (columns.latitude, columns.longitude)]
         is_whole = self.fix is None and pair[0][1] == pair[1][1]
         place = position_in(self.known_values, columns) if is_whole else None
-        return Fix(pair[0][1], pair[0][1], *place) if place else self.fix
+        fix = Fix(pair[0][1], pair[0][1], *place) if place else self.fix
+        return fix if fix and is_position(fix.latitude, fix.longitude) else None  # it may have stored a lost fix
 
     @property
     def last_reading(self) -> dict[str, Value]:
