@@ -10,26 +10,30 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
+from cluster.areas.paging import check_complete
 from cluster.errors import FilterError
 from cluster.helpers.text_files import EncodingError, decode_text
 from cluster.language.polygon import Polygon, Ring, read_wkt
-from cluster.language.polygon_input import coordinate_problem, polygons_in
+from cluster.language.polygon_input import BEYOND_180, OTHER_PROJECTION, coordinate_problem, polygons_in
 from cluster.language.values import plain_value
 from cluster.payloads.text import PADDING
 
 type Remark = Callable[[str], object]
 """Receives a line that the user should see."""
 
+_CONVERT = "ogr2ogr -f GeoJSONSeq new.geojson FILE"
+"""Unlike GDAL's driver for plain GeoJSON, this one takes all layers, and converts to WGS 84 if it knows from what."""
 _BINARY_FORMATS = {
     "a Shapefile": b"\0\0'\n",
     "a ZIP archive, perhaps with a Shapefile or KML to unpack": b"PK\x03\x04",
     "a GeoPackage": b"SQLite format",
 }
 """By their first bytes."""
+_TABLE = "a table"
 _TEXT_FORMATS = {
     "KML": r"<.*<kml\b",
     "XML, such as GML or GPX": "<",
-    "a table": r"(?!(?:SRID=|GEOMETRYC|MULTI|POLYGON|POINT|LINESTRING))[\w\"].*\n.*POLYGON",
+    _TABLE: r"(?!(?:SRID=|GEOMETRYC|MULTI|POLYGON|POINT|LINESTRING))[\w\"].*\n.*POLYGON",
 }
 """By the start of their text."""
 _WKT_GEOMETRY = re.compile(
@@ -63,12 +67,24 @@ class FeatureFile(NamedTuple):
     def check_degrees(self, feature: Feature, title: str) -> None:
         """Raise FilterError if the feature's coordinates are not longitudes and latitudes."""
         if problem := coordinate_problem(feature.polygons):
-            raise FilterError(f"{title}{problem}" + (f"; the file is in {self.crs}" if self.crs else ""))
+            raise FilterError(f"{title}{problem}{self._remedy(problem)}")
+
+    def _remedy(self, problem: str) -> str:
+        if self.crs:
+            return f"; `{_CONVERT}` converts the file from {self.crs}"
+        if OTHER_PROJECTION in problem:
+            systems = "-s_srs EPSG:CODE -t_srs EPSG:4326"
+            return f"; the file does not name its projection, so give its code in `{_CONVERT} {systems}`"
+        if BEYOND_180 in problem:
+            leave_out = "-where \"PROPERTY <> 'VALUE'\""
+            return f"; `{_CONVERT} -wrapdateline` splits it unless it surrounds a pole, and `{leave_out}` leaves it out"
+        return ""
 
 
 def read_features(source: bytes | Mapping[str, Any], remark: Remark) -> FeatureFile:
     """Read a file's content, or decoded GeoJSON. Raises FilterError."""
     documents = _documents(source) if isinstance(source, bytes) else [source]
+    check_complete(documents)
     features, crs = [], ""
     skipped: list[str] = []
     repairs: Counter[str] = Counter()
@@ -107,8 +123,8 @@ def _documents(content: bytes) -> list[Any]:
 
 
 def _other_format(name: str) -> FilterError:
-    command = "`ogr2ogr -t_srs EPSG:4326 new.geojson FILE`"
-    return FilterError(f"this is {name}; convert it to GeoJSON in WGS 84, with QGIS or {command}")
+    command = f"{_CONVERT} -oo GEOM_POSSIBLE_NAMES=COLUMN -oo KEEP_GEOM_COLUMNS=NO" if name == _TABLE else _CONVERT
+    return FilterError(f"this is {name}; convert it to GeoJSON in WGS 84, with QGIS or `{command}`")
 
 
 def _json_values(text: str) -> Iterator[Any]:

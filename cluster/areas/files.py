@@ -9,7 +9,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from cluster.areas.features import Remark, read_features
-from cluster.areas.naming import OWN_ID, area_in, zones_in
+from cluster.areas.names import OWN_ID
+from cluster.areas.shapes import area_in, zones_in
+from cluster.areas.stored_names import packed_parts
 from cluster.errors import FilterError
 from cluster.language.zones import split_zones, zones_literal, zones_of
 from cluster.rules.subscription import ZONES_NEED_CONDITION
@@ -59,17 +61,25 @@ def _split(named: str, folder: Path) -> tuple[Path, str]:
     return next((one for one in splits if os.path.exists(one[0])), splits[:2][-1])
 
 
-def with_area_files(text: str, folder: Path = Path(), remark: Remark | None = None, *, takes_zones: bool = True) -> str:
+def with_area_files(
+    text: str,
+    folder: Path = Path(),
+    remark: Remark | None = None,
+    *,
+    takes_zones: bool = True,
+    adds_parts: bool = False,
+) -> str:
     """Replace each `@FILE` argument by the area or zones in that GeoJSON or WKT file. Raises FilterError.
 
     Args:
         remark: Receives what was read and skipped. None saves the checks that lead only to remarks.
+        adds_parts: Whether the text is that of a configured condition, which keeps its names (`stored_names.py`).
     """
 
     def replacement(file: AreaFile) -> str:
         if file.has_zones and not takes_zones:
             raise FilterError(ZONES_NEED_CONDITION)
-        literal, remarks = read_literal(file, checks_shapes=remark is not None)
+        literal, remarks = read_literal(file, checks_shapes=remark is not None, adds_parts=adds_parts)
         if remark is not None:
             for line in remarks:
                 remark(line)
@@ -94,14 +104,20 @@ def with_zone_file(text: str, folder: Path) -> str:
 
 
 def read_literal(
-    file: AreaFile, content: bytes | Mapping[str, Any] | None = None, *, checks_shapes: bool = True
+    file: AreaFile,
+    content: bytes | Mapping[str, Any] | None = None,
+    *,
+    checks_shapes: bool = True,
+    adds_parts: bool = False,
 ) -> tuple[str, list[str]]:
     """Return the text that replaces an argument, and remarks. For zones, the last is a summary. Raises FilterError."""
     remarks: list[str] = []
     try:
         features = read_features(file.path.read_bytes() if content is None else content, remarks.append)
         if file.has_zones:
-            literal = zones_literal(zones_in(features, file.choice, remarks.append, checks_shapes=checks_shapes))
+            zones = zones_in(features, file.choice, remarks.append, checks_shapes=checks_shapes)
+            parts = packed_parts(features.features, zones) if adds_parts and not file.choice else b""
+            literal = zones_literal(zones, parts)
         else:
             literal = f'"{area_in(features, file.choice, remarks.append)}"'
     except OSError as error:

@@ -40,7 +40,9 @@ def with_areas(document: Any, folder: Path, lines: Lines, remark: Callable[[str]
         for key in keys[:-1]:
             holder = holder[key]
         try:
-            holder[keys[-1]] = with_area_files(text, folder, remark, takes_zones=keys[0] == "conditions")
+            holder[keys[-1]] = with_area_files(
+                text, folder, remark, takes_zones=keys[0] == "conditions", adds_parts=True
+            )
         except FilterError as error:
             raise ConfigError(problem_at(lines.source, lines, keys, error.reason)) from error
     return changed

@@ -117,8 +117,8 @@ class ConditionKeeper:
     def start(self) -> None:
         """Load the conditions from the configuration."""
         before = dict(self._list.by_name)
-        self._list.configure()
-        self._shared.out.extend(map(Log, self._restart_warnings(before)))
+        notices = self._list.configure()
+        self._shared.out.extend(map(Log, notices + self._restart_warnings(before)))
         self._advance()
 
     def users_changed(self) -> list[str]:

@@ -31,6 +31,11 @@ from cluster.users.document import UsersDocument, decode
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission, permission_in
 from cluster.wire.results import EXPIRED, SHARED_PREFIX
 
+_KEPT_NAMES = (
+    "the zones of the condition {!r} keep their names, which are not the usual ones for its file; "
+    "to choose the property, write @FILE#PROPERTY"
+)
+
 
 class DefinitionList:
     """Edits the persisted condition list, and increments its version with each change."""
@@ -162,18 +167,24 @@ class DefinitionList:
         if refusal := account.refusal(changes, "conditions and shared rules", is_restricted=is_restricted):
             raise RefusedError(refusal[0], code="too_many", limit=refusal[1])
 
-    def configure(self) -> None:
-        """Synchronise the list with the configuration. Unchanged conditions keep their state."""
+    def configure(self) -> list[str]:
+        """Synchronise the list with the configuration, and return notices. Unchanged conditions keep their state."""
         end_orphaned_mutes(self._stored)  # releases up to 0.26 kept them
+        notices = []
         for former in list(self.by_name.values()):
             if former.kind == "configured" and former.name not in self.config.conditions:
                 self.discard(former.name)
         for name in self.config.conditions:
             wanted, known = self.config.definition(name), self.by_name.get(name)
+            if known is not None and wanted.zones and known.zones not in (b"", wanted.zones):
+                usual, wanted = wanted, self.config.definition(name, known.zones)
+                if wanted.zones != usual.zones:
+                    notices.append(_KEPT_NAMES.format(name))
             if known is None or known.is_stopped or self._could_reveal(known, wanted):
                 self._new_generation(wanted)
             elif (known.kind, known.revision) != (wanted.kind, wanted.revision):
                 self._edit(wanted)
+        return notices
 
     def _could_reveal(self, former: Definition, wanted: Definition) -> bool:
         """Return whether an edge must discard a condition's state, because it may come from private input.

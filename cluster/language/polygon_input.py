@@ -21,6 +21,10 @@ _MEMBERS = {"FeatureCollection": "features", "GeometryCollection": "geometries"}
 _WITHOUT_AREA = ("Point", "MultiPoint", "LineString", "MultiLineString")
 _LONGITUDE_FIRST = "GeoJSON and WKT put the longitude first"
 
+OTHER_PROJECTION = "it seems to be in another projection: use WGS 84 degrees"
+BEYOND_180 = "to cross the antimeridian, split the polygon there"
+"""The parts of `coordinate_problem` to which the reader of a file adds the command that converts it."""
+
 
 def canonical_area(area: object) -> str:
     """Validate an area, and return its canonical WKT.
@@ -82,7 +86,10 @@ def polygons_in(geojson: object, skipped: list[str], depth: int = 0) -> Iterator
             yield from polygons_in(part, skipped, depth + 1)
     else:
         for polygon in [parts] if kind == "Polygon" else _list(parts, member):
-            yield [[_pair(point) for point in _list(ring, "a ring")] for ring in _list(polygon, "a polygon")]
+            if polygon in ([], ()):  # GDAL leaves one when it splits at the antimeridian
+                skipped.append("empty Polygon")
+            else:
+                yield [[_pair(point) for point in _list(ring, "a ring")] for ring in _list(polygon, "a polygon")]
 
 
 def _list(value: object, name: str) -> Sequence[object]:
@@ -146,16 +153,15 @@ def _degrees_problem(ring: Ring, order: str) -> str:
         if abs(x) <= 90 < abs(y) <= 180:
             return f"has the latitude {y:g}, so its coordinates seem to be swapped: {order}"
         if (abs(x) > 720 or abs(y) > 180) and math.isfinite(x + y):
-            return (
-                f"has the vertex {x:.10g} {y:.10g}, so it seems to be in another projection: use WGS 84 degrees, as"
-                " `ogr2ogr -t_srs EPSG:4326 new.geojson FILE` writes them"
-            )
+            return f"has the vertex {x:.10g} {y:.10g}, so {OTHER_PROJECTION}"
+        if abs(x) <= 360 and abs(y) <= 90:
+            return f"has the longitude {x:.10g}, which must be written {x - math.copysign(360, x):.10g}: {BEYOND_180}"
         return f"has a vertex at {_point_text((x, y))}: use WGS 84 degrees, at most 90 and 180"
     for start, end in pairwise(ring):
         if 180 < abs(start[_LON] - end[_LON]) < 360:
             return (
                 f"has an edge over more than 180 degrees of longitude, from {_point_text(start)}: add a vertex"
-                " between its ends or, to cross the antimeridian, split the polygon there"
+                f" between its ends or, {BEYOND_180}"
             )
     return ""
 

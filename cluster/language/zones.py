@@ -3,7 +3,8 @@
 A set can have megabytes, so it has three forms:
 
     Zone      a name, properties and polygons, as read from a file
-    packed    the whole set as bytes. A condition's text carries them once, as the literal `"zones:BASE64"`
+    packed    the whole set as bytes. A condition's text carries them once, as the literal `"zones:BASE64"`.
+              In a configuration, `.BASE64` may follow, with the file's *parts* (`areas/stored_names.py`)
     digest    names the packed set in the canonical text, which is stored and sent often
 
 The search files each polygon in a grid whose cells are at least as large as its bounding box. It thus reads one cell
@@ -42,7 +43,9 @@ DIGEST: Final = re.compile("[0-9a-f]{32}")
 
 _PREFIX = "zones:"
 _LITERAL = re.compile(
-    rf"""\bin_zone \s*+ \( (?: [^()"`]++ | `[^`]*+` )*+ "(?P<literal> {_PREFIX} [A-Za-z0-9+/=]*+ )" """, re.VERBOSE
+    rf"""\bin_zone \s*+ \( (?: [^()"`]++ | `[^`]*+` )*+
+    "(?P<literal> {_PREFIX} (?P<packed> [A-Za-z0-9+/=]*+ ) (?: \. (?P<parts> [A-Za-z0-9+/=]*+ ) )? )" """,
+    re.VERBOSE,
 )
 _VERTEX_BYTES = 16
 _SMALLEST_CELL_DEGREES = 2**-12  # 27 m
@@ -63,21 +66,26 @@ class _PackedZone(NamedTuple):
 _decode = msgspec.msgpack.Decoder(list[_PackedZone]).decode
 
 
-def zones_literal(zones: Iterable[Zone]) -> str:
+def zones_literal(zones: Iterable[Zone], parts: bytes = b"") -> str:
     """Return the last argument of `in_zone` for these zones, in quotes. Raises FilterError if they exceed a limit."""
+    packed = packed_zones(zones)
+    zones_of(packed)
+    return _literal(packed, parts)
+
+
+def packed_zones(zones: Iterable[Zone]) -> bytes:
     ordered = sorted(zones, key=lambda zone: zone.name)  # so that the order in the file does not change the digest
-    packed = msgspec.msgpack.encode(
+    return msgspec.msgpack.encode(
         [
             (name, properties, [[array("d", chain(*ring)).tobytes() for ring in rings] for rings in polygons])
             for name, properties, polygons in ordered
         ]
     )
-    zones_of(packed)
-    return _literal(packed)
 
 
-def _literal(packed: bytes) -> str:
-    return f'"{_PREFIX}{binascii.b2a_base64(packed, newline=False).decode()}"'
+def _literal(packed: bytes, parts: bytes) -> str:
+    encoded = ".".join(binascii.b2a_base64(one, newline=False).decode() for one in (packed, parts) if one)
+    return f'"{_PREFIX}{encoded}"'
 
 
 def has_zones(text: str) -> bool:
@@ -90,15 +98,21 @@ def split_zones(text: str) -> tuple[str, bytes]:
     if found is None:
         return text, b""
     try:
-        packed = binascii.a2b_base64(found["literal"].removeprefix(_PREFIX), strict_mode=True)
+        packed = binascii.a2b_base64(found["packed"], strict_mode=True)
     except binascii.Error as error:
         raise FilterError(f"the zones are damaged: {error}", position=found.start()) from error
     return text[: found.start("literal")] + zones_of(packed).digest + text[found.end("literal") :], packed
 
 
-def join_zones(text: str, packed: bytes) -> str:
+def parts_in(text: str) -> bytes:
+    """Return the parts that the loader of a configuration has appended to a text's zones, or b""."""
+    found = _LITERAL.search(text) if _PREFIX in text else None
+    return binascii.a2b_base64(found["parts"] or "") if found else b""
+
+
+def join_zones(text: str, packed: bytes, parts: bytes = b"") -> str:
     """Reverse `split_zones`."""
-    return text.replace(f', "{zones_of(packed).digest}")', f", {_literal(packed)})", 1) if packed else text
+    return text.replace(f', "{zones_of(packed).digest}")', f", {_literal(packed, parts)})", 1) if packed else text
 
 
 class Zones:
@@ -127,6 +141,10 @@ class Zones:
     def size(self) -> int:
         """The estimated memory in bytes, once every zone has been tested."""
         return 3 * len(self.packed) + 1500 * len(self)
+
+    @property
+    def names(self) -> Iterable[str]:
+        return self._zones.keys()
 
     def __len__(self) -> int:
         return len(self._zones)

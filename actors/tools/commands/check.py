@@ -15,7 +15,7 @@ from actors.tools.commands.input_files import listed
 from actors.tools.commands.table_options import show_form, table_options
 from actors.tools.commands.time_options import TimeOptions, time_options
 from actors.tools.commands.troubles import show_troubles
-from cluster.areas.naming import box_text
+from cluster.areas.shapes import box_text
 from cluster.errors import FilterError, RejectedError
 from cluster.helpers.quantities import plural
 from cluster.language import Filter

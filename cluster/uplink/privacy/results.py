@@ -22,7 +22,7 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import ABSENT, GeoAtom, Kinds, OneOf
 from cluster.language.printer import text_of
 from cluster.language.tree import And, Not, Tree, all_of
-from cluster.language.zones import join_zones
+from cluster.language.zones import join_zones, parts_in
 from cluster.messages import Definition
 from cluster.rules.keys import PublisherKey
 from cluster.rules.needs import key_needs, value_needs
@@ -105,7 +105,7 @@ def with_private_input_excluded(config: Config, settings: PrivacySettings) -> Co
 def _narrowed(config: Config, definition: Definition, test: Tree) -> Config:
     name, given = definition.name, config.conditions[definition.name]
     text = replace(definition, filter=text_of(all_of((parse(definition.filter, WIDEST_LIMITS).tree, test)))).text
-    text = join_zones(text, config.definition(name).zones)
+    text = join_zones(text, config.definition(name).zones, parts_in(given if isinstance(given, str) else given.filter))
     narrowed = text if isinstance(given, str) else replace(given, filter=text)
     candidate = replace(config, conditions=config.conditions | {name: narrowed})
     try:

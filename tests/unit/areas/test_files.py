@@ -3,29 +3,27 @@
 import json
 import logging
 import math
+import random
 
 import kittiwake
 import pytest
 
 from cluster import FilterError, parse
+from cluster.areas.features import Feature
 from cluster.areas.files import with_area_files
+from cluster.areas.names import OWN_ID, names_of
 from cluster.language.zones import split_zones, zones_of
 from cluster.testing import LocalCluster
 from tests.support.conversation import conversation
+from tests.support.rules.zone_files import RING, collection, feature
 
-RING = [[24, 60], [25, 60], [25, 61], [24, 60]]
 WKT = "POLYGON ((24 60, 25 60, 25 61, 24 60))"
+NEXT = [{"rel": "self"}, {"rel": "next", "href": "items?offset=1"}]
 MARKER = {"type": "Feature", "properties": {}, "geometry": {"type": "Point", "coordinates": [24, 60]}}
 
 
-def feature(properties=None, ring=RING, east=0, **members):
-    geometry = {"type": "Polygon", "coordinates": [[[x + east, *rest] for x, *rest in ring]]}
-    return {"type": "Feature", "properties": properties, "geometry": geometry, **members}
-
-
-def collection(*features, crs=None):
-    named = crs and {"type": "name", "properties": {"name": crs}}
-    return json.dumps({"type": "FeatureCollection", "crs": named, "features": features}, ensure_ascii=False)
+def page(*features, **members):
+    return json.dumps({"type": "FeatureCollection", "features": features, **members})
 
 
 @pytest.fixture
@@ -60,6 +58,11 @@ def read(tmp_path):
         (collection(feature(), crs="EPSG:4230"), "read as WGS 84, although it names 'EPSG:4230'"),
         (f"{json.dumps(feature())}\n\x1e{json.dumps(MARKER)}\n", "1 Point"),
         (json.dumps([feature()]), ""),
+        (json.dumps({"type": "MultiPolygon", "coordinates": [[], [RING]]}), "1 empty Polygon"),
+        (page(feature(), exceededTransferLimit=True) + page(MARKER), "1 Point"),
+        (page(feature(), numberMatched=2, links=NEXT) + page(MARKER, numberMatched=2, links=NEXT), "1 Point"),
+        (page(feature(), links=NEXT) + page(links=NEXT), ""),
+        (page(feature(), numberMatched="unknown", exceededTransferLimit=False, links=[{"rel": "self"}]), ""),
     ],
 )
 def test_a_file_gives_the_same_polygon_to_both_functions(read, content, remark):
@@ -88,8 +91,16 @@ def test_another_encoding_is_refused(read, function, encoding):
     [
         (
             collection(feature(), feature({"name": "B"}, east=440_000), crs="EPSG:25830"),
-            r"feature 2 \('B'\): .* another projection.*ogr2ogr.*'EPSG:25830'",
+            r"feature 2 \('B'\): .* another projection.*`ogr2ogr -f GeoJSONSeq new.geojson FILE`.*'EPSG:25830'",
         ),
+        (collection(feature(east=440_000)), "does not name its projection.*-s_srs EPSG:CODE -t_srs EPSG:4326"),
+        (collection(feature(east=-211)), "longitude -187, which must be written 173.*-wrapdateline.*-where"),
+        (collection(feature(ring=[[180, -84], [-179.9, -84], [0, -70]])), "more than 180 degrees.*-where"),
+        (page(feature(), exceededTransferLimit=True), "only a part of the server's layer.*exceededTransferLimit"),
+        (page(feature()) + page(feature(), properties={"exceededTransferLimit": True}), "after 2 features"),
+        (page(feature(), numberMatched=3, numberReturned=1) * 2, "it has 2 of 3 features"),
+        (page(feature(), totalFeatures=1200), "it has 1 of 1,200 features"),
+        (page(feature(), links=NEXT), "links to a next page"),
         ("SRID=3857;POLYGON ((1000 0, 2000 0, 0 2000, 1000 0))", "another projection.*EPSG:3857"),
         (collection(feature(ring=[[35, 139], [35, 140], [36, 140]])), "seem to be swapped"),
         (collection(feature(), feature(ring=[[1, "2"]])), "feature 2: a vertex must be a pair of numbers"),
@@ -102,7 +113,7 @@ def test_another_encoding_is_refused(read, function, encoding):
         ('<?xml version="1.0"?>\n<kml xmlns="">', "this is KML; convert it"),
         (b"\0\0\x27\x0a" + bytes(96), "this is a Shapefile; convert it"),
         (b"PK\x03\x04\xff", "this is a ZIP archive"),
-        (f'WKT,name\n"{WKT}",yard\n', "this is a table; convert it"),
+        (f'WKT,name\n"{WKT}",yard\n', "this is a table; convert it.*GEOM_POSSIBLE_NAMES"),
         ('{"type": "Topology", "objects": {}}', "this is TopoJSON; convert it"),
         ('{"features": [{"attributes": {}, "geometry": {"rings": []}}]}', "this is Esri JSON"),
     ],
@@ -144,9 +155,11 @@ def test_only_within_limits_vertices_and_refuses_invalid_shapes(read):
     ("first", "second", "choice", "names"),
     [
         ({"id": 1, "NAAM": "A"}, {"id": 2, "NAAM": "B"}, "", ["A", "B"]),
-        ({"name": "X", "title": "A"}, {"name": "X", "title": "B"}, "", ["A", "B"]),
+        ({"name": "X", "title": "A"}, {"name": "X", "title": "B"}, "", ["X"]),
+        ({"title": "A"}, {"name": "B", "title": "C"}, "", ["A", "B"]),
+        ({"Id": 0}, {"Id": 0}, "", ["1", "2"]),
         ({"BoroName": "X", "NTAName": "A"}, {"BoroName": "X", "NTAName": "B"}, "", ["A", "B"]),
-        ({"BoroName": "X", "OBJECTID": 7.0}, {"BoroName": "X", "OBJECTID": 9}, "", ["7", "9"]),
+        ({"BoroName": "X", "OBJECTID": 7.0}, {"BoroName": "X", "OBJECTID": 9}, "", ["X"]),
         ({"name": "X", "id": 1}, {"name": "X", "id": 2}, "", ["X"]),
         ({"name": "2"}, {"name": None}, "", ["2", "feature 2"]),
         ({"name": ""}, None, "", ["1", "2"]),
@@ -155,6 +168,30 @@ def test_only_within_limits_vertices_and_refuses_invalid_shapes(read):
 )
 def test_the_names_of_zones(read, first, second, choice, names):
     assert [*read(collection(feature(first), feature(second, east=2)), "in_zone", choice)] == names
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_zone_keeps_its_name_when_another_is_added(seed):
+    rng, keys = random.Random(seed), ("name", "title", "contact_name", "BoroName", "OBJECTID", "code")
+    for _ in range(100):
+        features = [
+            Feature(
+                number,
+                rng.choice([None, f"way/{number}"]),
+                {key: rng.choice("ABC") for key in rng.sample(keys, rng.randrange(4))},
+                [],
+            )
+            for number in range(1, 6)
+        ]
+        for key in ("", "code", OWN_ID):
+            assert all(names_of(features[:count], key) == names_of(features, key)[:count] for count in range(5))
+
+
+def test_joining_by_a_repeated_name_suggests_another_property(read):
+    content = collection(feature({"name": "X", "title": "A"}), feature({"name": "X", "title": "B"}, east=2))
+    assert [*read(content, "in_zone")] == ["X"]
+    assert "choose one of 'title'" in read.remarks
+    assert read(content, choice="#A") == WKT
 
 
 def test_remarks_say_how_the_zones_are_named(read):

@@ -33,6 +33,7 @@ from cluster.coordinator.machine import Coordinator
 from cluster.errors import ConfigError, KittiwakeError
 from tests.support.clients.cli import without_name
 from tests.support.conversation import conversation
+from tests.support.rules.zone_files import collection, feature
 from tests.support.selection import slow
 from tests.support.waiting import until
 
@@ -183,6 +184,30 @@ async def test_a_zone_file_is_reloaded_and_a_broken_one_stops_no_other_command(p
     await kittiwake("restore", tmp_path / "b.zip", "--directory", tmp_path / "new")
     assert "in_zone(lat, lon, @" in (restored := tmp_path / "new/broker.yaml").read_text()
     assert load_config(restored).definition("zones").zones == reloaded
+
+
+@pytest.mark.parametrize(("choice", "names"), [("", ["North", "South"]), ("#contact_name", ["Desk A", "Desk B"])])
+@conversation
+async def test_zones_keep_their_names_when_one_gets_a_second_part(path, tmp_path, choice, names):
+    def write_depots(*depots):
+        features = [
+            feature({"name": name, "contact_name": desk}, east=2 * at) for at, (name, desk) in enumerate(depots)
+        ]
+        (tmp_path / "depots.geojson").write_text(collection(*features))
+
+    rule = "exists van then when in_zone(lat, lon, @depots.geojson{}) per van"
+    write_depots(("North", "Desk A"), ("South", "Desk B"))
+    async with serving(path, conditions={"depots": rule.format(choice)}) as broker, connect(broker.url) as client:
+        results = await client.subscribe("condition == 'depots' and exists zone")
+        await client.publish({"van": "a", "lat": 60.1, "lon": 24.5})
+        assert (await anext(results)).attributes["zone"] == names[0]
+
+        write_depots(("North", "Desk A"), ("South", "Desk B"), ("South", "Desk C"))
+        write(path, conditions={"depots": rule.format("")})
+        assert "applied conditions.depots" in await kittiwake("reload")
+        await client.publish({"van": "b", "lat": 60.1, "lon": 26.5})
+        result = (await anext(results)).attributes
+        assert (result["van"], result["zone"]) == ("b", names[1])
 
 
 @conversation

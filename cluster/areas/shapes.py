@@ -1,13 +1,14 @@
-"""Names the features of a file, and makes the area of `within` or the zones of `in_zone` of them."""
+"""Makes the area of `within` or the zones of `in_zone` of the features of a file."""
 
 import math
-import re
+from collections import Counter
 from collections.abc import Iterable
 from itertools import islice
 
 import msgspec
 
 from cluster.areas.features import Feature, FeatureFile, Remark
+from cluster.areas.names import OWN_ID, name_properties, names_of, text_of
 from cluster.errors import FilterError
 from cluster.helpers.quantities import plural
 from cluster.language.polygon import Polygon
@@ -15,24 +16,15 @@ from cluster.language.polygon_input import checked_wkt, shape_problem
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar
 from cluster.language.zones import PROPERTIES_BYTES, PROPERTIES_MAX, ZONE_NAME_BYTES, Zone
 
-_NAMES = (
-    *("name", "nombre", "nom", "nome", "naam", "namn", "navn", "nimi", "nazwa", "nazev", "název", "naziv", "nev"),
-    *("nume", "nama", "bezeichnung", "название", "名称", "名前", "title", "label"),
-)
-"""The usual properties for a name, best first."""
-OWN_ID = "."
-"""In place of a property, it makes the features' own ids the names."""
-_IDS = ("id", "fid", "objectid")
-_WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
-
 
 def area_in(file: FeatureFile, choice: str, remark: Remark) -> str:
     """Return the canonical WKT of the features that `choice` selects: a name, PROPERTY=VALUE or "" for all."""
-    chosen = features = list(zip(_names(file.features, _name_property(file.features)), file.features, strict=True))
+    chosen = features = list(zip(names_of(file.features), file.features, strict=True))
     if choice:
         key, _, value = choice.partition("=")
         chosen = [one for one in features if one[0] == choice]
-        chosen = chosen or [one for one in features if value and _text(one[1].properties.get(key)) == value]
+        chosen = chosen or [one for one in features if value and text_of(one[1].properties.get(key)) == value]
+        chosen = chosen or [one for one in features if choice in _all_names(one[1])]
     if not chosen:
         names = _listed(name for name, _ in features)
         raise FilterError(f"no polygon is called {choice!r}; write #PROPERTY=VALUE, or one of the names {names}")
@@ -53,34 +45,39 @@ def zones_in(file: FeatureFile, choice: str, remark: Remark, *, checks_shapes: b
 
     An invalid shape gets only a remark, because most large files have one, and it still has an inside.
     """
-    key = _chosen_property(file.features, choice) if choice else _name_property(file.features)
-    features = list(zip(_names(file.features, key), file.features, strict=True))
+    key = _chosen_property(file.features, choice) if choice else ""
+    names = names_of(file.features, key)
+    features = list(zip(names, file.features, strict=True))
     _check_degrees(file, features, remark)
-    zones: dict[str, Zone] = {}
-    dropped: dict[str, None] = {}
-    joined = []
-    for name, feature in features:
-        zone = Zone(name, _scalars(feature.properties, dropped), feature.polygons)
-        if (former := zones.get(name)) is not None:
-            common = {key: value for key, value in former.properties.items() if zone.properties.get(key) == value}
-            zone = Zone(name, common, former.polygons + zone.polygons)
-            joined.append(name)
-        zones[name] = zone
-    if joined:
+    zones = joined_zones(names, file.features)
+    if joined := [name for name, count in Counter(names).items() if count > 1]:
         remark(f"joined the features of the same name, with the properties that they share: {_listed(joined)}")
-    if dropped:
+    if dropped := [name for one in file.features for name in _dropped(one.properties)]:
         remark(f"left out properties that are lists, or exceed the limits of a zone: {_listed(dropped)}")
-    if key and (unnamed := [name for name, one in features if not _text(one.properties.get(key))]):
-        remark(f"features without {key!r} are called {_listed(unnamed)}")
     if checks_shapes and (odd := [(*one, problem) for one in features if (problem := shape_problem(one[1].polygons))]):
         name, feature, problem = odd[0]
         others = f" (likewise {_listed(one[0] for one in odd[1:])})" if odd[1:] else ""
         remark(f"used as it is, though invalid: {_title(file, name, feature)}{problem}{others}")
-    if not key and not choice and (usable := _unique(file.features, _keys(file.features))):
-        remark(f"no property is a usual name; choose one of {_listed(usable)} by adding #PROPERTY to the file")
-    named = f"the property {key!r}" if key else "their ids or numbers"
+    sources = [_name_source(one, key) for one in file.features]
+    if any(sources) and (unnamed := [name for name, source in zip(names, sources, strict=True) if not source]):
+        remark(f"features without {_listed(filter(None, sources))} are called {_listed(unnamed)}")
+    if not key and (joined or not any(sources)) and (usable := _unique_properties(file.features)):
+        remark(f"for a zone per feature with other names, choose one of {_listed(usable)} by adding #PROPERTY")
+    named = f"the property {_listed(filter(None, sources))}" if any(sources) else "their ids or numbers"
     box = box_text(polygon for _, feature in features for polygon in feature.polygons)
-    remark(f"{plural(len(zones), 'zone')}, named by {named}: {_listed(zones, 3)}; {box}")
+    remark(f"{plural(len(zones), 'zone')}, named by {named}: {_listed(names, 3)}; {box}")
+    return zones
+
+
+def joined_zones(names: list[str], features: list[Feature]) -> list[Zone]:
+    """Return a zone for each name, with the polygons of its features and the properties that they share."""
+    zones: dict[str, Zone] = {}
+    for name, feature in zip(names, features, strict=True):
+        properties = scalars_of(feature.properties)
+        zone = zones.setdefault(name, Zone(name, properties, []))
+        zone.polygons.extend(feature.polygons)
+        for key in [key for key, value in zone.properties.items() if properties.get(key) != value]:
+            del zone.properties[key]
     return list(zones.values())
 
 
@@ -103,28 +100,26 @@ def _title(file: FeatureFile, name: str, feature: Feature) -> str:
     return f"feature {name}: " if feature.number > 1 or len(file.features) > 1 else ""
 
 
-def _name_property(features: list[Feature]) -> str:
-    """Return the property that best names the features, or "".
-
-    A name that repeats, as on the parts of one zone, is better than an id. A property such as `BoroName` may name
-    something larger than the feature, so it counts only if it is unique.
-    """
-    keys = _keys(features)
-    names, ids = ([key for word in words for key in keys if key.casefold() == word] for words in (_NAMES, _IDS))
-    similar = [key for key in keys if key.lower().endswith("name") or {*map(str.lower, _WORD.findall(key))} & {*_NAMES}]
-    used = [key for key in names if any(_text(one.properties.get(key)) for one in features)]
-    return next(iter(_unique(features, names + similar) or used or _unique(features, ids)), "")
+def _all_names(feature: Feature) -> list[str]:
+    return [text_of(feature.properties[key]) for key in name_properties(feature.properties)]
 
 
-def _unique(features: list[Feature], keys: list[str]) -> list[str]:
+def _name_source(feature: Feature, key: str) -> str:
+    """Return the property that names a feature, or "" if its id or number does."""
+    if key:
+        return key if key != OWN_ID and text_of(feature.properties.get(key)) else ""
+    return next(iter(name_properties(feature.properties)), "")
+
+
+def _unique_properties(features: list[Feature]) -> list[str]:
     """Return the properties that most features have, and whose values do not repeat."""
-    values = {key: [text for one in features if (text := _text(one.properties.get(key)))] for key in keys}
+    values = {key: [text for one in features if (text := text_of(one.properties.get(key)))] for key in _keys(features)}
     return [key for key, texts in values.items() if len(features) / 2 < len(texts) == len(set(texts))]
 
 
 def _chosen_property(features: list[Feature], choice: str) -> str:
     if choice == OWN_ID:
-        return ""
+        return OWN_ID
     keys = _keys(features)
     if found := [choice] if choice in keys else [key for key in keys if key.casefold() == choice.casefold()]:
         return found[0]
@@ -135,21 +130,13 @@ def _keys(features: list[Feature]) -> list[str]:
     return list({key: None for one in features for key in one.properties})
 
 
-def _names(features: list[Feature], key: str) -> list[str]:
-    if key:  # a bare number could be another feature's name
-        return [_text(one.properties.get(key)) or f"feature {_text(one.id) or one.number}" for one in features]
-    ids = [_text(one.id) for one in features]
-    return ids if all(ids) else [str(one.number) for one in features]
+def _dropped(properties: dict[str, object]) -> list[str]:
+    kept = scalars_of(properties)
+    return [key for key in properties if key not in kept]
 
 
-def _text(value: object) -> str:
-    if isinstance(value, float) and value.is_integer():  # a Shapefile's numbers come out as 7.0
-        value = int(value)
-    return str(value).rstrip("\0").strip() if isinstance(value, str | int | float) else ""
-
-
-def _scalars(properties: dict[str, object], dropped: dict[str, None]) -> dict[str, Scalar]:
-    """Return the properties that fit a zone, and add the others to `dropped`."""
+def scalars_of(properties: dict[str, object]) -> dict[str, Scalar]:
+    """Return the properties that fit a zone."""
     kept: dict[str, Scalar] = {}
     for key, value in properties.items():
         if isinstance(value, int) and not INTEGER_LOWEST <= value <= INTEGER_HIGHEST:
@@ -159,7 +146,6 @@ def _scalars(properties: dict[str, object], dropped: dict[str, None]) -> dict[st
             kept[key] = value  # type: ignore[assignment]
     while len(kept) > PROPERTIES_MAX or len(msgspec.msgpack.encode(kept)) > PROPERTIES_BYTES:
         del kept[[*kept][-1] if len(kept) > PROPERTIES_MAX else max(kept, key=lambda key: len(str(kept[key])))]
-    dropped |= {key: None for key in properties if key not in kept}
     return dict(sorted(kept.items()))  # so that their order in the file does not change the digest
 
 
