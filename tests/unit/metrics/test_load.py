@@ -68,6 +68,8 @@ def load(layer, busy_ms, **counters):
 def test_the_load_follows_the_messages_although_small_batches_keep_the_worker_busy(kind, true_load):
     times, counts = MEASURED[kind, true_load]
     counters = dict(zip(COUNTERS, counts, strict=True)) | dict.fromkeys(("publications", "released"), counts[0])
+    if counters["mqtt_messages"]:  # each reading went to one MQTT subscriber
+        counters["mqtt_bytes_sent"] = counters["intake_bytes"]
     own = [counters, *3 * [{key: counters[key] for key in ("publications", "released")}]]
     layers = zip((CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT), times, own, strict=True)
     total = sum(load(layer, ms, events=events, **some) for layer, (ms, events), some in layers)
@@ -83,6 +85,14 @@ def test_messages_that_are_expensive_to_parse_are_load_although_their_batches_ar
 
 def test_heavy_filters_are_load_although_their_batches_are_small():
     assert load(MATCHER, 500, events=120, publications=100) == 0.5
+
+
+def test_large_mqtt_notifications_are_load():
+    small, large = (
+        load(CONNECTION_POINT, 850, events=1250, notifications=4000, mqtt_bytes_sent=4000 * size)
+        for size in (100, 1900)
+    )
+    assert small < 0.1 < 0.3 < large
 
 
 def test_rules_are_load():
