@@ -509,9 +509,11 @@ class Rebalancing:
         is_spread = min(busy.values()) >= max(QUIET, fmean(busy.values()) / 2) and min(loads) >= QUIET * fmean(loads)
         if self._demand.saturation == DRAINING and is_spread:
             # The publishers' load shows where backlog is left, and not the lasting load. But all of them feed the
-            # subscribers, and wait for the slowest.
+            # subscribers, and wait for the slowest. On several machines, a load balancer would return the few
+            # subscribers to random workers, so a round is as likely to overload another one.
             is_lasting = any(has_spare_subscribers(self._measured, donor) for donor in self._chosen)
-            return "" if is_lasting else "no more are disconnected while a backlog drains"
+            would_help = is_lasting and len(self._machines()) == 1
+            return "" if would_help else "no more are disconnected while a backlog drains"
         if needs_relief(self._measured, busy) and (self._is_lopsided or max(busy.values()) >= LOADED):
             return ""
         return "the remaining difference is not worth a reconnect"

@@ -705,19 +705,20 @@ def keep_draining(model, monkeypatch):
     model.machine._demand.saturation = DRAINING
 
 
-def draining(monkeypatch):
+def draining(monkeypatch, **options):
     """Return a model of four busy workers that have just been added, and drain a backlog."""
-    keep_draining(model := Model(4, capacity=1000), monkeypatch)
+    keep_draining(model := Model(4, capacity=1000, **options), monkeypatch)
     return model
 
 
-def test_a_worker_with_twice_the_subscribers_is_relieved_while_a_backlog_drains(monkeypatch):
-    model = draining(monkeypatch)
+@pytest.mark.parametrize(("hosts", "counts"), [("aaaa", [2, 2, 2, 2]), ("aabb", [4, 2, 1, 1])])
+def test_while_a_backlog_drains_only_one_machine_evens_out_its_subscribers(monkeypatch, hosts, counts):
+    model = draining(monkeypatch, hosts=hosts)
     for slot, count in enumerate((4, 2, 1, 1)):
         model.add_subscribers(count, 200, slot, RESUMES)
         model.add(10, 20, slot, RESUMES)
     model.run(30)
-    assert model.counts_of(model.subscribers) == [2, 2, 2, 2]
+    assert model.counts_of(model.subscribers) == counts
 
 
 def test_devices_do_not_reconnect_because_they_have_more_backlog_left(monkeypatch):
