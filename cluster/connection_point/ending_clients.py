@@ -5,9 +5,7 @@ be stored now, is reported as *busy*, and the caller asks again. The copy at a m
 session that moves between two requests is not missed.
 """
 
-import heapq
-from collections.abc import Callable, Iterable
-from operator import attrgetter
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -26,28 +24,25 @@ BATCH: Final = 500
 """How many sessions one request examines and deletes, while the other clients wait."""
 INDEX_MS: Final = 10_000
 """How long the index of a bulk deletion is kept after a batch."""
-SHOWN: Final = 20
 REASON: Final = "an operator has disconnected this client"
-
-_client_id: Callable[[Session], str] = attrgetter("client_id")
 
 
 def end_clients(message: ChangeSessions, parts: Parts) -> None:
     """Carry out an `EndClients` request, and reply once its deletions are on disk. See `Admin.delete_sessions`."""
     request, journal = msgspec.json.decode(message.arguments, type=EndClients), parts.journal
-    is_bulk, last = request.is_prefix and request.action != "preview", None
+    is_bulk, last = request.is_prefix, None
     # Only the first batch scans all sessions, to count the internal ones.
     chosen, internal = _select(request, () if is_bulk and request.after else parts.table.sessions.values())
     if is_bulk:
         batch, last = _next_batch(request, parts)
         chosen, _ = _select(request, batch)
     ended: dict[str, int] = {}
-    reply: dict[str, object] = {"internal": internal, "busy": 0, "last": None}
+    reply: dict[str, object] = {"internal": internal, "last": last}
     if request.action == "preview":
-        present = [one for one in chosen if not one.residence.is_arriving]  # the donor counts those
-        ended = {one.client_id: one.queue.unsettled for one in heapq.nsmallest(SHOWN, chosen, key=_client_id)}
-        connected, unread = sum(one.connection is not None for one in present), sum(map(_unread, present))
-        reply |= {"sessions": len(present), "connected": connected, "unread": unread}
+        present = [one for one in chosen if not one.residence.is_arriving]  # the donor may still have the others
+        ended = {one.client_id: _unread(one) for one in present}
+        connected = [one.client_id for one in present if one.connection is not None]
+        reply |= {"busy": len(chosen) - len(present), "connected": connected}
     else:
         ready = [one for one in chosen if not _is_busy(one, request, parts)]
         ended = {
@@ -55,7 +50,7 @@ def end_clients(message: ChangeSessions, parts: Parts) -> None:
         }
         for session in ready:
             _end(session, request, parts)
-        reply |= {"busy": len(chosen) - len(ready), "last": last}
+        reply |= {"busy": len(chosen) - len(ready)}
         if ended:
             # Logged here, because a message to the coordinator would be lost in its crash.
             parts.out.append(logged_change(message.by, _describe(request, ended)))
@@ -89,7 +84,7 @@ def _next_batch(request: EndClients, parts: Parts) -> tuple[list[Session], str |
         table.indexes[prefix] = PrefixIndex((one for one in entries if one[0].startswith(prefix)), now_ms)
     index = table.indexes[prefix]
     index.used_ms = now_ms
-    entries, last = index.batch(request.after, BATCH)
+    entries, last = (index.of(request.only), None) if request.only else index.batch(request.after, BATCH)
     found = ((client_id, table.sessions.get(number)) for client_id, number in dict.fromkeys(entries))
     return [one for client_id, one in found if one is not None and one.client_id == client_id], last
 

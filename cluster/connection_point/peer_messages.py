@@ -11,7 +11,7 @@ from cluster.connection_point.ending_clients import end_clients
 from cluster.connection_point.endpoints.arrivals import ConnectionArrivals
 from cluster.connection_point.endpoints.forwarded_clients import ForwardedClients
 from cluster.connection_point.endpoints.turns import Turns
-from cluster.connection_point.inspection.client_list import clients_listed
+from cluster.connection_point.inspection.client_list import clients_listed, subscriptions_described
 from cluster.connection_point.inspection.user_usage import usage_listed
 from cluster.connection_point.inspection.why import explained, part_for
 from cluster.connection_point.migration.divisions import Division
@@ -41,6 +41,7 @@ from cluster.messages import (
     CutDone,
     Definitions,
     Deliver,
+    DescribeSubscriptions,
     DisconnectClients,
     DivertClients,
     EpochEnd,
@@ -235,7 +236,15 @@ class PeerMessages:
                 self._change_view(peer, message)
             case MoveClients() | AdmitPublishers() | Serve() | DisconnectClients():
                 self._change_service(message)
-            case Explain() | ListClients() | ListUnreadPayloads() | TraceClient() | ChangeSessions() | ListUsage():
+            case (
+                Explain()
+                | ListClients()
+                | DescribeSubscriptions()
+                | ListUnreadPayloads()
+                | TraceClient()
+                | ChangeSessions()
+                | ListUsage()
+            ):
                 self._answer_operator(peer, message)
             case _:
                 raise AssertionError(
@@ -345,6 +354,8 @@ class PeerMessages:
                 self._out.append(
                     Send(peer, clients_listed(message, self._membership.slot, self._table, self._clock.now_ms))
                 )
+            case DescribeSubscriptions():
+                self._out.append(Send(peer, subscriptions_described(message, self._table)))
             case ListUnreadPayloads(question):
                 self._out.append(Send(peer, Explained(question, msgspec.json.encode(parts.payloads.losses.report()))))
             case TraceClient(question):
@@ -445,8 +456,7 @@ class PeerMessages:
             session = None
         if session is not None and session.is_condition:
             session = part_for(request, session, self._table.sessions.values(), self._clock.time_us)
-        connection = None if session is None else self._table.connection_of(session)
         publisher = self._table.by_client_id.get(request.publisher)
         pending = self._parts.changes.in_flight.__contains__
         own_form = self._parts.receive_permissions.own_form
-        return explained(request, self._recent, session, connection, publisher, pending, own_form, self._clock.time_us)
+        return explained(request, self._recent, session, self._table, publisher, pending, own_form, self._clock.time_us)

@@ -72,7 +72,7 @@ class ChangeLog:
             with contextlib.suppress(DecodeError):  # the request is refused
                 ending = json.decode(request.arguments, type=EndClients)
                 if ending.action == "delete" or (ending.action == "disconnect" and not ending.is_prefix):
-                    self._announce(request.by, replace(ending, after=""))  # all batches are one request
+                    self._announce(request.by, replace(ending, after="", only=()))  # all batches are one request
 
     def _announce(self, by: str, request: EndClients) -> None:
         since_ms = self._shared.now_ms - REPEAT_MS

@@ -18,6 +18,7 @@ from cluster.messages import (
     CONNECTION_POINT,
     Answer,
     ChangeSessions,
+    DescribeSubscriptions,
     Explain,
     Explained,
     Instruction,
@@ -78,6 +79,14 @@ class ClientsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     top: Annotated[int, msgspec.Meta(ge=1, le=CLIENTS_MAX)] = 100
     search: Annotated[str, msgspec.Meta(max_length=1_000)] = ""
     connected: bool | None = None
+
+
+class SubscriptionsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The arguments of `subscriptions`: the ids of those to describe."""
+
+    subscriptions: Annotated[
+        list[Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]], msgspec.Meta(max_length=CLIENTS_MAX)
+    ]
 
 
 class TraceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -204,6 +213,9 @@ def _query_for(asked: OperatorRequest, number: int) -> tuple[Message, Callable[.
         return ListUsage(number), _joined_usage
     if command == "payloads":
         return ListUnreadPayloads(number), _joined_payloads
+    if command == "subscriptions":
+        subscriptions = msgspec.json.decode(arguments, type=SubscriptionsRequest).subscriptions
+        return DescribeSubscriptions(number, subscriptions), _joined_subscriptions
     if command == "trace":
         trace = msgspec.json.decode(arguments, type=TraceRequest)
         return TraceClient(number, trace.trace, trace.client_id), _joined_traces
@@ -226,9 +238,14 @@ def _check_not_internal(request: EndClients) -> None:
 
 
 def _joined_batches(missing: list[str], answers: list[Document]) -> Document:
-    totals = {key: sum(one.get(key, 0) for one in answers) for key in ("sessions", "connected", "unread", "internal")}
+    internal = sum(one["internal"] for one in answers)
+    connected = [client_id for one in answers for client_id in one.get("connected", ())]
     last = min((one["last"] for one in answers if one["last"] is not None), default=None)
-    return {**_joined_ends(missing, answers), **totals, "last": last}
+    return {**_joined_ends(missing, answers), "internal": internal, "connected": connected, "last": last}
+
+
+def _joined_subscriptions(missing: list[str], answers: list[Document]) -> Document:
+    return {"subscriptions": [row for answer in answers for row in answer["subscriptions"]], "missing": missing}
 
 
 def _joined_facts(answers: list[Document]) -> Document:

@@ -24,12 +24,12 @@ from cluster.coordinator.target import TargetError
 from cluster.coordinator.users import UserDistribution
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.messages import CONNECTION_POINT, MATCHER, Answer, OperatorRequest, Peer, Send
+from cluster.messages.operators import BUSIEST_MAX
 from cluster.metrics.aggregates import rate
 from cluster.metrics.busiest import document as busiest_document
 from cluster.metrics.busiest import ranked
 
-BUSIEST_MAX = 50
-FORWARDED = ("why", "clients", "usage", "payloads", "trace", *SESSION_COMMANDS)
+FORWARDED = ("why", "clients", "subscriptions", "usage", "payloads", "trace", *SESSION_COMMANDS)
 """The commands that the connection points answer."""
 
 Refusal = Literal["login", "expired", "client_id", "too_many", "unavailable"]

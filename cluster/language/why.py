@@ -24,12 +24,17 @@ sequence number, and a restarted publisher means its latest instance. Clock skew
 """
 
 import base64
+import re
 from collections.abc import Mapping
 from typing import Any, Literal, NamedTuple, cast
 
-from cluster.language import explain, parse, tree_of_normal
+from cluster.errors import FilterError
+from cluster.language import Explanation, explain, parse, tree_of_normal
 from cluster.language.encoding import decode_normal
+from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NOTHING
+from cluster.language.replay_clauses import split_past
+from cluster.language.text import filter_and_rule
 from cluster.messages.documents import (
     DeliveryStatus,
     NotificationFacts,
@@ -38,6 +43,8 @@ from cluster.messages.documents import (
     WhyAnswer,
     WhyFacts,
 )
+
+_THEN = re.compile(r"\s*\bthen\s*$", re.IGNORECASE)
 
 Progress = Literal[
     "consumed", "sent", "skipped", "folded", "dropped", "disconnected", "not_reading", "queued", "waiting_for_credit"
@@ -69,7 +76,8 @@ def judged(facts: WhyFacts, attributes: Mapping[str, Any], sequence: int | None)
     if tree is not None:
         explanation = explain(tree, attributes)
         matches = explanation.value is True
-        document |= {"filter": explanation.text, "explanation": explanation.to_json()}
+        text, explanation = _as_written(subscription, attributes, explanation)
+        document |= {"filter": subscription.get("written", text), "explanation": explanation.to_json()}
     permission = subscription.get("permission")
     permitted = permission is None or (permission != "none" and parse(permission).matches(attributes))
     if permission is not None:
@@ -78,6 +86,25 @@ def judged(facts: WhyFacts, attributes: Mapping[str, Any], sequence: int | None)
     if sequence is not None:
         document["delivery"] = verdict(facts, matches, sequence, permitted=permitted).shown()
     return document
+
+
+def _as_written(
+    subscription: SubscriptionFacts, attributes: Mapping[str, Any], in_force: Explanation
+) -> tuple[str, Explanation]:
+    """Return a filter without its rule and its explanation, as the client wrote it instead of in normal form.
+
+    The explanation `in_force` remains for a filter with a context, whose values it has, and if the two disagree.
+    """
+    try:
+        text, _ = split_past(subscription.get("filter", in_force.text))
+        tree, rule_position = filter_and_rule(text, WIDEST_LIMITS)
+    except FilterError:  # it is written as JSON
+        return in_force.text, in_force
+    text = text if rule_position is None else _THEN.sub("", text[:rule_position])
+    if "context" in subscription:
+        return text, in_force
+    written = explain(tree, attributes)
+    return text, written if (written.value is True) == (in_force.value is True) else in_force
 
 
 def absent(facts: WhyFacts) -> DeliveryOutcome | None:

@@ -237,6 +237,7 @@ from cluster.messages.membership import Witnesses as Witnesses
 from cluster.messages.operators import Answer as Answer
 from cluster.messages.operators import ChangeSessions as ChangeSessions
 from cluster.messages.operators import ClientsEnded as ClientsEnded
+from cluster.messages.operators import DescribeSubscriptions as DescribeSubscriptions
 from cluster.messages.operators import EndClients as EndClients
 from cluster.messages.operators import Explain as Explain
 from cluster.messages.operators import Explained as Explained

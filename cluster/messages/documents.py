@@ -194,6 +194,7 @@ class DeletedSessions(TypedDict):
     sessions: int
     unread: int  # their unread notifications
     examples: list[str]  # the first client ids
+    client_ids: NotRequired[list[str]]  # only in a preview: all of them, sorted
     connected: NotRequired[int]  # only in a preview
     internal: int  # the sessions with the prefix that are kept
 
@@ -206,6 +207,8 @@ class SubscriptionFacts(TypedDict):
     asked_us: int | None  # when the client set its present filter, if that is known
     change: int  # the number of its latest change
     confirmed: bool  # whether the matchers have confirmed that change
+    filter: NotRequired[str]  # with its rule; see `FilterTexts`
+    written: NotRequired[str]
     normal_form: str
     """The encoded filter without the user's permission, in Base64."""
     permission: str | None

@@ -7,6 +7,9 @@ import msgspec
 from cluster.messages.base import Message
 from cluster.messages.instructions import Log
 
+BUSIEST_MAX = 50
+"""The most subscriptions that a `busiest` request can ask for."""
+
 
 class StatusRequest(Message, frozen=True, array_like=True, tag=28, gc=False):
     """Operator to coordinator: request the cluster's status."""
@@ -59,8 +62,16 @@ class ListClients(Message, frozen=True, array_like=True, tag=120, gc=False):
     """The sort order: waiting, dropped, rate or name."""
     top: int
     search: str = ""
-    """Text that the client's id or address must contain."""
+    """Text that the client's id or address must contain, in upper or lower case."""
     connected: bool | None = None  # None lists both connected clients and offline sessions
+
+
+class DescribeSubscriptions(Message, frozen=True, array_like=True, tag=231, gc=False):
+    """Coordinator to connection point: report the client and the filter of those of these ids that are open there."""
+
+    question: int
+    """The query id, echoed in the reply."""
+    subscriptions: list[int]
 
 
 class ListUsage(Message, frozen=True, array_like=True, tag=127, gc=False):
@@ -97,6 +108,8 @@ class EndClients(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether the prefix selects only sessions without a connection."""
     after: str = ""
     """The prefix selects only ids above this one, so that a client that returns is not deleted again and again."""
+    only: tuple[str, ...] = ()
+    """If not empty, this batch examines these ids, instead of the next ones with the prefix."""
 
 
 class ClientsEnded(Message, frozen=True, array_like=True, tag=201, gc=False):
@@ -135,6 +148,7 @@ OperatorMessage = (
     | Answer
     | Explain
     | ListClients
+    | DescribeSubscriptions
     | ListUnreadPayloads
     | ListUsage
     | ChangeSessions

@@ -121,6 +121,7 @@ def document(
         client = row.subscription >> SUBSCRIPTION_BITS
         shown.append(
             {
+                "id": row.subscription,
                 "client_id": names.get(client),
                 "subscription": row.subscription & SUBSCRIPTION_MASK,
                 "matcher": row.matcher,

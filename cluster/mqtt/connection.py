@@ -59,6 +59,7 @@ from cluster.mqtt.publishing import MqttPublishing
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.mqtt.reasons import ViolationError, protocol_error
 from cluster.mqtt.subscribing import Subscribing, subscribe_frame
+from cluster.mqtt.subscription_text import written_text
 from cluster.mqtt.system_messages import system_messages
 from cluster.wire.frames import (
     Acknowledged,
@@ -238,6 +239,11 @@ class MqttConnection:
         """Return the frames with which another connection point continues a clean session's subscriptions."""
         frames = map(subscribe_frame, self._subscribing.by_text.values())
         return [msgspec.structs.replace(frame, again=True) for frame in frames]
+
+    def written_subscription(self, number: int) -> str | None:
+        """Return the `written_text` of the subscription with this number, or None if there is none."""
+        found = self._subscribing.find(number)
+        return None if found is None else written_text(found.parsed.text, found.parsed.where)
 
     @property
     def is_behind(self) -> bool:

@@ -38,7 +38,7 @@ from cluster.mqtt.packets import (
 )
 from cluster.mqtt.parse_budget import ParseBudget, chunk_size
 from cluster.mqtt.reasons import Reason, ViolationError
-from cluster.mqtt.subscription_text import WHERE_PROPERTY, TopicSubscription, read_subscription
+from cluster.mqtt.subscription_text import WHERE_PROPERTY, TopicSubscription, read_subscription, written_text
 from cluster.mqtt.topics import SYSTEM_TOPICS
 from cluster.mqtt.wanted import WantedFlags
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, SHARED_POLICY, Refused, Subscribe, Unsubscribe
@@ -482,6 +482,19 @@ def carried_options(filter: str) -> TopicRequest | None:
     """Return the MQTT subscription embedded in a persistent session's filter, or None."""
     carried = _carried_in(filter)
     return None if carried is None else carried.options
+
+
+def split_carried(stored: str) -> tuple[str, str] | None:
+    """Return a persistent session's filter without the embedded MQTT subscription, and that one's `written_text`.
+
+    Return None if the filter has no such subscription.
+    """
+    if (carried := _carried_in(stored)) is None:
+        return None
+    filter, _, rest = stored.rpartition(_CARRIED)
+    clauses = rest[1:].partition('"')[2]  # the rule and `since`
+    written = written_text(carried.options.topic_filter, (value for _, value in carried.where))
+    return filter.removeprefix("(").removesuffix(")") + clauses, written
 
 
 def without_carried(filter: str, limits: FilterLimits) -> str:

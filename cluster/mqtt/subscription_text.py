@@ -17,6 +17,7 @@ If several are used, all must match. One of the filters may end with `then` and 
 """
 
 import re
+from collections.abc import Iterable
 from typing import Literal
 from urllib.parse import unquote
 
@@ -93,6 +94,8 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     """The subscription's `since` or `warm` clause."""
     literal: str = ""
     """The topic filter with its `?FILTER` suffix, if the subscription also matches that as it is written, or ""."""
+    where: tuple[str, ...] = ()
+    """The values of the SUBSCRIBE's `$where` properties."""
 
     def has_topic(self, topic: str) -> bool:
         """Return whether the subscription selects a topic. Its compiled `filter` can match a few more topics."""
@@ -185,7 +188,13 @@ def read_subscription(
         named = tree.comparison(NAME_ATTRIBUTE, "==", CLIENT_EVENTS)
         joined = tree.all_of([joined, named, tree.kind_test(SCOPE_ATTRIBUTE, "string")])
     past = pasts[0] if pasts else None
-    return TopicSubscription(text, asked, joined, group, echo, "".join(rules), suffix.warning, past, literal)
+    rule = "".join(rules)
+    return TopicSubscription(text, asked, joined, group, echo, rule, suffix.warning, past, literal, tuple(values))
+
+
+def written_text(text: str, where: Iterable[str]) -> str:
+    """Return how operators are shown a subscription: its text, followed by the values of its `$where` properties."""
+    return text + "".join(f" ({WHERE_PROPERTY}: {value})" for value in where)
 
 
 def _read_suffix(asked: str, limits: FilterLimits, *, has_both: bool) -> _Suffix:

@@ -7,7 +7,8 @@ import pytest
 from playwright.async_api import expect
 
 from actors.services.web import conditions
-from actors.services.web.console.alarms import history, screen, selections
+from actors.services.web.console import selections
+from actors.services.web.console.alarms import history, screen
 from actors.services.web.console.devices import charts, directory, scanning
 from actors.services.web.console.devices import screen as devices_screen
 from cluster.errors import RejectedError

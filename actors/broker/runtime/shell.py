@@ -59,6 +59,7 @@ from cluster.messages import (
     Connect,
     CutOutput,
     Deliver,
+    DescribeSubscriptions,
     DiscardOutputMarks,
     Disconnect,
     DisconnectClients,
@@ -153,7 +154,15 @@ class Handler(Protocol):
 def _needs_no_disk(instruction: Instruction) -> bool:
     return isinstance(instruction, Send) and isinstance(
         instruction.message,
-        Status | Answer | Explain | ListClients | ListUnreadPayloads | ListUsage | DisconnectClients | ReadingsWait,
+        Status
+        | Answer
+        | Explain
+        | ListClients
+        | DescribeSubscriptions
+        | ListUnreadPayloads
+        | ListUsage
+        | DisconnectClients
+        | ReadingsWait,
     )
 
 

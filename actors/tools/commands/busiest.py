@@ -6,8 +6,11 @@ from typing import Any
 import click
 
 from actors.broker.monitoring.text_table import table
+from actors.tools.commands.clients import _printable
 from actors.tools.commands.options import cluster_option, json_option
 from actors.tools.commands.scale import ask
+
+FILTER_CHARACTERS = 80
 
 
 @click.command(short_help="Show the subscriptions that match most often.")
@@ -29,15 +32,16 @@ def busiest(top: int, config_path: str | None, as_json: bool) -> None:
 
 
 def describe(document: dict[str, Any]) -> str:
-    rows: list[tuple[str, ...]] = [("CLIENT", "SUBSCRIPTION", "MATCHER", "SHARE", "MATCHES/S")]
+    rows: list[tuple[str, ...]] = [("CLIENT", "SUBSCRIPTION", "MATCHER", "SHARE", "MATCHES/S", "FILTER")]
     for one in document["subscriptions"]:
         rows.append(
             (
-                one["client_id"] or "(not connected)",
+                _printable(one["client_id"] or "(unknown)") + " (offline)" * (one.get("connected") is False),
                 str(one["subscription"]),
                 str(one["matcher"]),
                 f"{one['share']:.1%}",
                 f"{one['hits_per_s']:,.0f}",
+                _filter(one),
             )
         )
     lines = [f"{document['hits_per_s']:,.0f} matches/s in all"]
@@ -46,3 +50,8 @@ def describe(document: dict[str, Any]) -> str:
     if document["missing"]:
         lines.append(f"nothing reported yet: {', '.join(document['missing'])}")
     return "\n".join(lines)
+
+
+def _filter(row: dict[str, Any]) -> str:
+    text = _printable(row.get("written") or row.get("filter", "-"))
+    return text if len(text) <= FILTER_CHARACTERS else f"{text[: FILTER_CHARACTERS - 3]}..."

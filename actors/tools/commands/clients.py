@@ -48,7 +48,7 @@ def clients() -> None:
 def list_clients(
     text: str, prefix: str, connected: bool | None, order: str, top: int, as_json: bool, config_path: str | None
 ) -> None:
-    """List the clients and offline sessions whose id or IP address contains TEXT.
+    """List the clients and offline sessions whose id or IP address contains TEXT, in upper or lower case.
 
     \b
     kittiwake clients list truck
@@ -104,8 +104,8 @@ def disconnect(client_id: str, config_path: str | None) -> None:
 def delete(client_id: str | None, prefix: str | None, offline: bool, yes: bool, config_path: str | None) -> None:
     """Delete the session of CLIENT_ID, with its subscriptions and unread notifications, and disconnect its client.
 
-    With --prefix, first show what would be deleted, and ask. A prefix never selects the sessions of sinks, conditions,
-    worker groups, links or the cluster itself. Exit code 1 if nothing is deleted.
+    With --prefix, first show what would be deleted, ask, and then delete no other session. A prefix never selects the
+    sessions of sinks, conditions, worker groups, links or the cluster itself. Exit code 1 if nothing is deleted.
 
     \b
     kittiwake clients delete fleet/truck-7
@@ -137,7 +137,12 @@ def delete(client_id: str | None, prefix: str | None, offline: bool, yes: bool, 
         raise CommandFailure("nothing was deleted; repeat the command with --yes")
     if not yes:
         click.confirm("Delete them?", abort=True, err=True)
-    click.echo(f"deleted {_amount(run(lambda _: admin.delete_sessions(prefix, offline=offline)))}")
+    deleted = run(lambda _: admin.delete_sessions(prefix, offline=offline, only=found["client_ids"]))
+    if left := found["sessions"] - deleted["sessions"]:
+        click.echo(f"skipped {plural(left, 'session')} that had ended{' or connected' * offline} meanwhile")
+    if not deleted["sessions"]:
+        raise CommandFailure("nothing was deleted")
+    click.echo(f"deleted {_amount(deleted)}")
 
 
 def _amount(result: DeletedSessions) -> str:

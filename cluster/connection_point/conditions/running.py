@@ -155,7 +155,7 @@ class RunningConditions:
         if isinstance(message, Definitions):
             self._version = message.version
             self._definitions = self._divisions.definitions = {one.name: one for one in message.definitions}
-            self._imitations.conditions = self._definitions
+            self._imitations.conditions = self._table.definitions = self._definitions
             self._table.condition_receives = {one.name: one.receives for one in message.definitions}
             self._edits.use_zones(message.definitions)
             self._public_conditions.clear()

@@ -202,6 +202,9 @@ class MqttEndpoint(SpoolingSender):
         self._has_moved = False  # the client was told to reconnect elsewhere
         self._sent_goodbye = False  # Goodbye was submitted, or is needless because the home has ended the connection
 
+    def written_subscription(self, number: int) -> str | None:
+        return self._protocol.written_subscription(number)
+
     # From the socket ----------------------------------------------------------------------------------------------
 
     def received(self, data: bytes) -> None:

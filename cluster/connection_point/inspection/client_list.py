@@ -1,4 +1,4 @@
-"""Answers `ListClients`: the clients of one connection point, with their backlog and rates.
+"""Lists the clients of one connection point, with their backlog, rates and subscriptions.
 
 Rates are measured between two requests, so they cost nothing while no operator asks. The first answer has none.
 """
@@ -10,15 +10,16 @@ from typing import Any, Final
 
 import msgspec
 
+from cluster.connection_point.state.filter_texts import filter_texts
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import Explained, ListClients
+from cluster.messages import DescribeSubscriptions, Explained, ListClients
+from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.users.names import service_of
 
 RATE_MS_MIN, RATE_MS_MAX = 1_000, 30_000
 """The minimum and maximum time between the two requests from which a client's message rates are computed."""
 FILTERS_MAX: Final = 100
-FILTER_CHARACTERS: Final = 2_000
 
 
 def clients_listed(request: ListClients, slot: int, table: ClientTable, now_ms: int) -> Explained:
@@ -31,8 +32,8 @@ def clients_listed(request: ListClients, slot: int, table: ClientTable, now_ms: 
     fitting = [one for one in table.sessions.values() if one.client_id.startswith(prefix) and not one.has_successor]
     if request.connected is not None:
         fitting = [one for one in fitting if (one.connection is not None) == request.connected]
-    if request.search:
-        fitting = [one for one in fitting if request.search in one.client_id or request.search in _address(one, table)]
+    if search := request.search.casefold():
+        fitting = [one for one in fitting if search in one.client_id.casefold() or search in _address(one, table)]
     for session in fitting:
         measure_rates(session, now_ms)
     amount = _AMOUNTS[request.order]
@@ -44,6 +45,18 @@ def clients_listed(request: ListClients, slot: int, table: ClientTable, now_ms: 
         "holding": sum(1 for session in fitting if session.holds),
     }
     return Explained(request.question, msgspec.json.encode({**counts, "clients": rows}))
+
+
+def subscriptions_described(request: DescribeSubscriptions, table: ClientTable) -> Explained:
+    """Answer with the client and the filter of those of the subscriptions that are open at this connection point."""
+    rows = []
+    for subscription in request.subscriptions:
+        client, number = subscription >> SUBSCRIPTION_BITS, subscription & SUBSCRIPTION_MASK
+        session = table.sessions.get(client & SESSION_MASK)
+        if session is not None and session.key == client and number in session.subscription_texts:
+            row = {"id": subscription, "client_id": session.client_id, "connected": session.connection is not None}
+            rows.append(row | filter_texts(session, number, table).listed())
+    return Explained(request.question, msgspec.json.encode({"subscriptions": rows}))
 
 
 def measure_rates(session: Session, now_ms: int) -> None:
@@ -116,20 +129,16 @@ def _row(session: Session, slot: int, table: ClientTable, *, with_filters: bool)
         "notifications_per_s": notifications_per_s,
         "rate": _rate(session),
     }
-    return row | {"filters": _filters(session)} if with_filters else row
+    return row | {"filters": _filters(session, table)} if with_filters else row
 
 
-def _filters(session: Session) -> list[dict[str, Any]]:
+def _filters(session: Session, table: ClientTable) -> list[dict[str, Any]]:
     return [
         {
             "number": number,
-            "filter": _cut(held.filter),
+            **filter_texts(session, number, table).listed(),
             "policy": session.shown_policy(held.policy),
             "wakes": held.policy.wakes,
         }
         for number, held in islice(session.subscription_texts.items(), FILTERS_MAX)
     ]
-
-
-def _cut(text: str) -> str:
-    return text if len(text) <= FILTER_CHARACTERS else text[:FILTER_CHARACTERS] + "…"

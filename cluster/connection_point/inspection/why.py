@@ -18,6 +18,7 @@ import msgspec
 
 from cluster.connection_point.journal import ASIDE
 from cluster.connection_point.queue.recent import Recent, columns_of, look
+from cluster.connection_point.state.filter_texts import filter_texts
 from cluster.language.context import names_in
 from cluster.messages import Explain, Explained, subscription_id
 from cluster.messages.documents import NotificationFacts, PublisherFacts, SubscriberFacts, SubscriptionFacts, WhyFacts
@@ -27,14 +28,15 @@ from cluster.wire.results import publisher_of
 
 if TYPE_CHECKING:
     from cluster.connection_point.durable.session import DurableSession
-    from cluster.connection_point.state.records import Connection, Session
+    from cluster.connection_point.state.records import Session
+    from cluster.connection_point.state.table import ClientTable
 
 
 def explained(
     request: Explain,
     recent: Recent,
     subscriber: Session | None,
-    connection: Connection | None,
+    table: ClientTable,
     publisher: Session | None,
     is_pending: Callable[[int], bool],
     own_form: Callable[[Session, int], bytes],
@@ -43,14 +45,13 @@ def explained(
     """Return the facts that show why a subscriber did or did not receive a publication (`kittiwake why`).
 
     Args:
-        connection: The subscriber's connection, if it has one.
         is_pending: Returns whether the subscription change with this number is unconfirmed.
         own_form: Returns the normal form of a subscription's filter without its user's permission.
         now_us: The wall-clock time in microseconds since 1970.
     """
     document: WhyFacts = {}
     if subscriber is not None:
-        document["subscriber"] = _subscriber(request, recent, subscriber, connection, is_pending, own_form, now_us)
+        document["subscriber"] = _subscriber(request, recent, subscriber, table, is_pending, own_form, now_us)
     if request.publisher:
         facts = _publisher(request, recent, publisher)
         if facts:
@@ -69,12 +70,12 @@ def _subscriber(
     request: Explain,
     recent: Recent,
     session: Session,
-    connection: Connection | None,
+    table: ClientTable,
     is_pending: Callable[[int], bool],
     own_form: Callable[[Session, int], bytes],
     now_us: int,
 ) -> SubscriberFacts:
-    outbox = session.outbox
+    outbox, connection = session.outbox, table.connection_of(session)
     facts: SubscriberFacts = {
         "client_id": session.client_id,
         "client": session.key,
@@ -108,6 +109,10 @@ def _subscriber(
             "permission": None if session.permission.unrestricted_receive else session.permission.receives,
             "dropped_lately": recent.drops(session.key, number),
         }
+        if held is not None:
+            subscription["filter"], written = filter_texts(session, number, table)
+            if written is not None:
+                subscription["written"] = written
         if number in session.rule_subscriptions and (query := session.rule_subscriptions[number].parsed) is not None:
             subscription["rule"] = query.text
         names = names_in(f"{session.spelling(number)} {subscription.get('rule', '')}")

@@ -11,6 +11,7 @@ counters             the counters that become metrics
 resident_sessions    the durable sessions of one connection point
 records              the data classes for connections and sessions, whose fields hold the classes below
 endpoint             the interface to every kind of client, in frames
+filter_texts         recovers a subscription's filter as its author wrote it
 traces               records what one client sends and receives
 trace_buffer         the entries of one trace
 publish_permissions  a session's refused publications, and the check that refuses them

@@ -13,6 +13,10 @@ class PrefixIndex:
     def __init__(self, entries: Iterable[tuple[str, int]], now_ms: int) -> None:
         self.entries, self.used_ms = SortedList(entries), now_ms
 
+    def of(self, client_ids: Iterable[str]) -> list[tuple[str, int]]:
+        """Return the entries of these client ids."""
+        return [entry for one in client_ids for entry in self.entries.irange((one, -math.inf), (one, math.inf))]
+
     def batch(self, after: str, count: int) -> tuple[list[tuple[str, int]], str | None]:
         """Return the next `count` entries above a client id, and the last of their ids if further entries follow.
 

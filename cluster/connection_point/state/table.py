@@ -6,6 +6,7 @@ from cluster.connection_point.state.prefix_index import PrefixIndex
 from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.shared_rules import SharedRules
 from cluster.connection_point.state.withheld import WithheldMessages
+from cluster.messages import Definition
 
 
 @dataclass(slots=True)
@@ -27,6 +28,7 @@ class ClientTable:
     """The sessions, by number, that may have `Session.stalled_ms` set."""
     placed: dict[str, str] = field(default_factory=dict)
     """The `PlacedReport.id` of each condition that is placed on gateways, by the client id of its session."""
+    definitions: dict[str, Definition] = field(default_factory=dict)  # of the conditions, by name
     condition_receives: dict[str, str] = field(default_factory=dict)
     """The `Definition.receives` of each condition and shared rule, by its name."""
     indexes: dict[str, PrefixIndex] = field(default_factory=dict)

@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Any
 
 from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.filter_texts import texts_of_subscribe
 from cluster.connection_point.state.records import Connection
 from cluster.connection_point.state.trace_buffer import Trace
 from cluster.errors import CodecError
@@ -84,13 +85,13 @@ def trace_frame(connection: Connection, frame: frames.ClientFrame | frames.Serve
     try:
         decoded = decode_client_frame(frame) if isinstance(frame, bytes) else frame
         if not isinstance(decoded, _ROUTINE):
-            for entry in _entries(decoded):
+            for entry in _entries(decoded, connection):
                 trace_event(connection, *entry)
     except CodecError:
         pass  # the connection is about to be closed, with the reason
 
 
-def _entries(frame: frames.Frame) -> Iterator[tuple[str, str, bytes | None]]:
+def _entries(frame: frames.Frame, connection: Connection) -> Iterator[tuple[str, str, bytes | None]]:
     """Describe a frame. Only the listed frames show their fields, because others may contain a secret."""
     match frame:
         case frames.Publish():
@@ -102,14 +103,15 @@ def _entries(frame: frames.Frame) -> Iterator[tuple[str, str, bytes | None]]:
             for run, publication in zip(columns.unpack(columns.UINT32, frame.run), _publications(frame), strict=False):
                 yield "notify", f"from {frame.runs[run][0] or 'a rule'}{retained}", publication
         case frames.NotifyPast():
-            yield from _entries(frame.rows)
+            yield from _entries(frame.rows, connection)
         case frames.Acknowledged():
             for event, failures in (("rejected", frame.rejected), ("not retained", frame.not_kept)):
                 yield from ((event, f"sequence {sequence}: {reason}", None) for sequence, reason in failures)
             if frame.upto:
                 yield "acknowledge", f"up to sequence {frame.upto}", None
         case frames.Subscribe():
-            yield "subscribe", f"request {frame.request}, subscription {frame.number}: {frame.filter}", None
+            filter, written = texts_of_subscribe(frame.filter, frame.number, connection)
+            yield "subscribe", f"request {frame.request}, subscription {frame.number}: {written or filter}", None
         case frames.Unsubscribe():
             yield "unsubscribe", f"request {frame.request}, subscription {frame.number}", None
         case frames.Done():

@@ -140,6 +140,22 @@ async def test_a_bulk_deletion_scans_once_and_finds_the_sessions_that_arrive_mea
         assert await listed(cluster) == ["other"]
 
 
+@conversation
+async def test_a_preview_lists_every_session_once_and_its_deletion_takes_no_other(monkeypatch):
+    monkeypatch.setattr(ending_clients, "BATCH", 2)
+    monkeypatch.setattr(admin, "CONFIRMED_BATCH", 2)
+    async with LocalCluster(connection_points=2) as cluster, cluster.connect("old/7"):
+        names = [f"old/{number}" for number in range(7)]
+        for number, client_id in enumerate(names):
+            await leave_session(cluster, client_id, connection_point=int(number % 3 == 0))
+        found = await cluster.admin.delete_sessions("old/", preview=True)
+        assert (found["client_ids"], found["sessions"], found["connected"]) == ([*names, "old/7"], 8, 1)
+        await leave_session(cluster, "old/3a")
+        assert (await cluster.admin.delete_sessions("old/", only=[]))["sessions"] == 0
+        assert (await cluster.admin.delete_sessions("old/", only=found["client_ids"]))["sessions"] == 8
+        assert [one for one in await listed(cluster) if one != "old/7"] == ["old/3a"]  # the SDK may have reconnected
+
+
 def test_a_batch_has_all_sessions_of_its_last_client_id():
     index = PrefixIndex([("c", 4), ("b", 2), ("a", 1), ("b", 3)], 0)
     assert index.batch("", 2) == ([("a", 1), ("b", 2), ("b", 3)], "b")

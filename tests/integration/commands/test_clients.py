@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import re
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -59,7 +60,7 @@ async def test_a_client_is_found_disconnected_and_deleted(tmp_path, kittiwake, c
         assert (await kittiwake("clients")).endswith("\n3 clients\n")
         assert (await kittiwake("clients", "--top", "2")).endswith("\nthe first 2 of 3 clients\n")
         assert (await kittiwake("clients", "list", "127.0.0")).endswith("\n2 clients\n")
-        _, row, _ = (await kittiwake("clients", "list", "ed", "--offline")).splitlines()
+        _, row, _ = (await kittiwake("clients", "list", "ED", "--offline")).splitlines()
         assert row.split() == ["retired", "offline", "durable", "-", "1", "1", "0"]
 
         await kittiwake("clients", "disconnect", "kicked")
@@ -86,6 +87,7 @@ async def test_a_client_is_found_disconnected_and_deleted(tmp_path, kittiwake, c
 @conversation
 async def test_a_bulk_deletion_shows_first_what_it_deletes(tmp_path, kittiwake, changes, monkeypatch):
     monkeypatch.setattr("cluster.connection_point.ending_clients.BATCH", 2)
+    monkeypatch.setattr("cluster.admin.CONFIRMED_BATCH", 2)
     async with edge(write(tmp_path)) as broker:
         for name in (*(f"old/{number}" for number in range(22)), "old/_sink/chat", "other"):
             await device(broker, name, clean_start=False)
@@ -111,6 +113,29 @@ async def test_a_bulk_deletion_shows_first_what_it_deletes(tmp_path, kittiwake, 
         "deleting the sessions whose id begins with 'old/'",
         "deleting the session 'old/_sink/chat'",
     ]
+
+
+@conversation
+async def test_a_bulk_deletion_takes_no_session_that_was_not_confirmed(tmp_path, kittiwake, monkeypatch):
+    async def change_the_clients():
+        await broker.admin.disconnect("pump-10")
+        await device(broker, "pump-11", clean_start=False)
+
+    async with edge(write(tmp_path)) as broker:
+        loop = asyncio.get_running_loop()
+        for name in ("pump-1", "pump-10", "pump-11"):
+            await device(broker, name, clean_start=False)
+        for name in ("pump-1", "pump-11"):
+            await broker.admin.disconnect(name)
+        monkeypatch.setattr("actors.tools.commands.clients.sys", Mock())  # a terminal
+        monkeypatch.setattr(
+            "click.confirm", lambda *_, **__: asyncio.run_coroutine_threadsafe(change_the_clients(), loop).result()
+        )
+        shown = await kittiwake("clients", "delete", "--prefix", "pump-1", "--offline")
+        assert "skipped 1 session that had ended or connected meanwhile\ndeleted 1 session " in shown
+        left = (await broker.admin.clients(order="name"))["clients"]
+        assert [one["client_id"] for one in left] == ["pump-10", "pump-11"]
+    await Device.close_all()
 
 
 @conversation

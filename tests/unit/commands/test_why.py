@@ -284,7 +284,7 @@ def test_the_second_example_of_the_manual(admin: FakeAdmin, tmp_path: Path, monk
 
     async def cluster_says() -> dict[str, Any]:
         async with LocalCluster() as cluster, cluster.connect("lab") as lab, cluster.connect("roof") as roof:
-            await lab.subscribe("no2 > 40 and station starts_with 'Pza'")
+            await lab.subscribe('no2 > 40 and station starts_with "Pza"')
             for no2 in (45.0, 46.0, 38.0):
                 await roof.publish({"station": "Pza. de Espana", "no2": no2})
             reading = {"station": "Pza. de Espana", "no2": 38.0}

@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from cluster.coordinator.requests import BUSIEST_MAX
 from cluster.coordinator.target import MAX_SLOTS
 from cluster.messages import (
     CONNECTION_POINT,
@@ -22,6 +21,7 @@ from cluster.messages import (
     subscription_id,
 )
 from cluster.messages.ids import SUBSCRIPTION_BITS
+from cluster.messages.operators import BUSIEST_MAX
 from cluster.metrics.busiest import REPORTED
 from tests.unit.coordinator.support import serving
 

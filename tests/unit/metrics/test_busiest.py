@@ -83,6 +83,7 @@ def test_matchers_are_weighed_by_their_hits() -> None:
     assert [(row.matcher, row.hits_per_s) for row in rows] == [(1, 100.0), (1, 50.0), (0, 5.0)]
     answer = document(rows, 1010.0, {client: "roof"}, 3, ["matcher 2"])
     assert answer["subscriptions"][2] == {
+        "id": subscription_id(client, 3),
         "client_id": "roof",
         "subscription": 3,
         "matcher": 0,
@@ -127,7 +128,9 @@ def test_an_operator_asks_the_coordinator() -> None:
     answer = json.loads(ask({"top": 1}).document)
     assert answer == {
         "hits_per_s": 400.0,
-        "subscriptions": [{"client_id": "roof", "subscription": 4, "matcher": 0, "hits_per_s": 100.0, "share": 0.25}],
+        "subscriptions": [
+            {"id": top[0][0], "client_id": "roof", "subscription": 4, "matcher": 0, "hits_per_s": 100.0, "share": 0.25}
+        ],
         "missing": ["matcher 1"],
     }
     for wrong in (0, 51, "all"):
@@ -137,8 +140,8 @@ def test_an_operator_asks_the_coordinator() -> None:
 class FakeAdmin:
     async def busiest(self, top: int) -> dict[str, Any]:
         row = {"client_id": "roof", "subscription": 4, "matcher": 0, "hits_per_s": 1234.5, "share": 0.25}
-        gone = row | {"client_id": None}
-        return {"hits_per_s": 5000.0, "subscriptions": [row, gone][:top], "missing": ["matcher 1"]}
+        rows = [row | {"connected": False, "filter": "x > 1", "written": "shop/#"}, row | {"client_id": None}]
+        return {"hits_per_s": 5000.0, "subscriptions": rows[:top], "missing": ["matcher 1"]}
 
 
 def test_the_command(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -152,9 +155,9 @@ def test_the_command(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     assert result.exit_code == 0
     assert [line.split() for line in result.stdout.splitlines()] == [
         ["5,000", "matches/s", "in", "all"],
-        ["CLIENT", "SUBSCRIPTION", "MATCHER", "SHARE", "MATCHES/S"],
-        ["roof", "4", "0", "25.0%", "1,234"],
-        ["(not", "connected)", "4", "0", "25.0%", "1,234"],
+        ["CLIENT", "SUBSCRIPTION", "MATCHER", "SHARE", "MATCHES/S", "FILTER"],
+        ["roof", "(offline)", "4", "0", "25.0%", "1,234", "shop/#"],
+        ["(unknown)", "4", "0", "25.0%", "1,234", "-"],
         ["nothing", "reported", "yet:", "matcher", "1"],
     ]
     assert len(json.loads(CliRunner().invoke(main, ["busiest", "--top", "1", "--json"]).stdout)["subscriptions"]) == 1

@@ -4,6 +4,7 @@
     requests      how a screen declares its requests, and the guard for changes
     key, access   authentication, by the console key or as a user, and what the caller may do
     sharing       shares answers and subscriptions among the open consoles
+    selections    remembers the alarms or sessions that a dialog has counted
     watch         polls the coordinator once for all open consoles, and keeps an hour of samples
     health        the Health screen: the verdict, and a summary of each part
     own_findings  the part of the verdict that a restricted user gets

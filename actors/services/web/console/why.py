@@ -108,6 +108,7 @@ async def way_to(
         **way_of(publication, recipients, client_id, why, client).shown(),
         "number": number,
         "client": client,
+        "filter": why["filter"],
         "explanation": why["explanation"],
         "command": subscription and _command(publication, subscription["id"]),
     }

@@ -5,11 +5,10 @@ trial             runs a condition on the stored past before it is saved
 rules             the values, thresholds and rule that are shown with an alarm
 editor            lists, checks, tries, saves and removes conditions
 changes           outdates the cached answers after a change
-muting            decides what a user may mute
+muting            decides what a user may mute, and which mutes it sees
 acknowledgements  who has acknowledged an alarm, and when
 history           records each alarm's start and end
 past              decides who sees a past alarm, and exports them
-selections        the alarms that a dialog has counted
 records           stores the acknowledgements and the history
 """
 

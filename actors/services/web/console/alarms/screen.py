@@ -26,10 +26,10 @@ from actors.services.web.console.alarms.editor import ConditionEditor
 from actors.services.web.console.alarms.muting import MuteRights, device_in, own_mutes
 from actors.services.web.console.alarms.records import RecordStore
 from actors.services.web.console.alarms.rules import parsed, rule_text, tested_by, thresholds_of, values_of
-from actors.services.web.console.alarms.selections import Selections
 from actors.services.web.console.alarms.trial import KEY_CHARACTERS
 from actors.services.web.console.devices.screen import DeviceAlarm, DeviceAlarms, DevicesScreen, DeviceValues
 from actors.services.web.console.requests import Body, Name, Route
+from actors.services.web.console.selections import Selections
 from actors.services.web.console.sharing import UserViews
 from actors.services.web.console.watch import ClusterWatch
 from actors.services.web.portal.alarm_log import AlarmResult

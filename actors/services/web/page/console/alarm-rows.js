@@ -6,19 +6,16 @@ import { noteField, openDialog } from "./dialog.js";
 import { muteButton, mutedBadge } from "./mutes.js";
 import { ago, between, capital, clock, count, failureView, period, plural, severityView } from "./parts.js";
 import { Change, session } from "./session.js";
-
-/** A list that is held in place only grows, so it is sorted again at this length. */
-const HELD_MAX = 200;
+import { SteadyRows } from "./steady.js";
 
 /** @type {Map<string, Change & {condition: string}>} one for each alarm, so that a slow one does not swallow the next click */
 const acknowledging = new Map();
 /** @type {Set<string>} */
 const selected = new Set();
-/** @type {{request: string, rows: any[]}} the active alarms, as they were last drawn */
-let drawn = { request: "", rows: [] };
 const selection = new Change("alarm-selection");
 
 const idOf = (/** @type {any} */ alarm) => String(alarm.id);
+const steady = new SteadyRows(".alarm-rows", idOf);
 const isNew = (/** @type {any} */ alarm) => !alarm.acknowledged && !alarm.gone && !alarm.ended_s;
 
 // The selection and the failures would be out of date on the next visit.
@@ -28,25 +25,12 @@ addEventListener("hashchange", () => {
   for (const [id, { busy }] of acknowledging) if (!busy) acknowledging.delete(id);
 });
 
-/**
- * Keep the rows in place under the pointer or the focus, or a click could acknowledge another alarm.
- * An alarm that has left the list keeps its row meanwhile, and new alarms are appended.
- * @param {any[]} listed @param {string} request
- */
-function steady(listed, request) {
-  const isAimedAt = document.querySelector(".alarm-rows:is(:hover, :has(:focus-visible)), dialog");
-  const held = isAimedAt && request === drawn.request && drawn.rows.length < HELD_MAX ? drawn.rows : [];
-  const rows = [...held.map((one) => ({ ...one, gone: true })), ...listed];
-  drawn = { request, rows: [...new Map(rows.map((one) => [idOf(one), one])).values()] };
-  return drawn.rows;
-}
-
 /** Draw the active alarms. @param {import("./session.js").Query} query of `alarms` */
 export function activeRows({ data, answered }) {
   const refusalView = (/** @type {any} */ { failure, condition }) =>
     failure ? html`<p class="failure" role="alert">An alarm of <bdi>${condition}</bdi> was not acknowledged: ${failure.error}</p>` : nothing;
   return html`
-    <ul class="rows alarm-rows">${steady(data.alarms, JSON.stringify(answered)).map((one) => alarmView(one, data.may_acknowledge))}</ul>
+    <ul class="rows alarm-rows">${steady.of(data.alarms, answered).map((one) => alarmView(one, data.may_acknowledge))}</ul>
     <div class="stack outcomes">
       ${failureView(selection)}${[...acknowledging.values()].map(refusalView)}
     </div>`;

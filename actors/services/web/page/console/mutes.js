@@ -34,7 +34,7 @@ export function muteButton(subject, targets) {
 }
 
 /** @param {number | null} until_s */
-export const mutedBadge = (until_s) => (until_s ? html`<span class="badge">muted until ${clock(until_s)}</span>` : nothing);
+export const mutedBadge = (until_s) => (until_s ? html`<span class="badge long">muted until ${clock(until_s)}</span>` : nothing);
 
 /** Mark a condition of which all or some alarms are muted. @param {{muted_until_s: number | null, mutes: any[]}} condition */
 export const conditionMutedBadge = ({ muted_until_s, mutes }) =>

@@ -64,7 +64,7 @@ function sampleView({ topic, client_id, count: times, bytes, sample, problem, se
   return html`<li>
     <span class="origin">
       <b><bdi>${topic}</bdi></b>
-      ${client_id ? html`from <a href=${link("clients", { prefix: client_id })}><bdi>${client_id}</bdi></a>` : "in a will"},
+      ${client_id ? html`from <a href=${link("clients", { client: client_id })}><bdi>${client_id}</bdi></a>` : "in a will"},
       ${plural(bytes, "byte")}, ${plural(times, "time")}
     </span>
     <pre class="code">${sample}</pre>

@@ -146,16 +146,17 @@ function stopsView({ stops, state, text }) {
 }
 
 /** @param {any} way */
-function filterView({ client, number, explanation, command }) {
-  /** @type {{number: number, filter: string}[]} */
+function filterView({ client, number, filter, explanation, command }) {
+  /** @type {{number: number, filter: string, written?: string}[]} */
   const listed = client?.filters ?? [];
   if (!listed.length) return nothing;
-  const filters = listed.some((one) => one.number === number) ? listed : [{ number, filter: explanation?.text ?? "closed" }, ...listed];
+  /** @type {typeof listed} */
+  const filters = listed.some((one) => one.number === number) ? listed : [{ number, filter: filter ?? "closed" }, ...listed];
   return html`
     <label>Subscription, as it is now
       <select class="code" @change=${(/** @type {Event} */ event) => choose({ number: typed(event) })}>
         ${filters.map((one) =>
-          html`<option value=${one.number} .selected=${one.number === number}>${one.number}: ${one.filter.slice(0, 120)}</option>`)}
+          html`<option value=${one.number} .selected=${one.number === number}>${one.number}: ${(one.written ?? one.filter).slice(0, 120)}</option>`)}
       </select>
     </label>
     ${explanation ? html`<ul class="tree" aria-label="Predicates">${nodeView(explanation)}</ul>` : nothing}

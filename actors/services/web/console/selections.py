@@ -1,4 +1,4 @@
-"""Remembers which alarms a dialog has counted, so that confirming it acknowledges no others.
+"""Remembers which alarms or sessions a dialog has counted, so that confirming it affects no others.
 
 The page cannot name them itself, because it lists only the first hundred.
 """
@@ -9,11 +9,11 @@ from collections import Counter
 from cluster.errors import RejectedError
 
 SELECTIONS_MAX = 200
-ALARMS_MAX = 200_000
+ITEMS_MAX = 200_000
 """Beyond either limit, the user who takes the most space loses the oldest selection. The newest is always kept."""
 
 Selection = dict[str, int]
-"""The `severity_rank` of each alarm when it was counted, by `AlarmResult.id`."""
+"""The ids of what was counted, each with its `severity_rank` at that time if it is an alarm, and otherwise with 0."""
 
 
 class Selections:
@@ -23,15 +23,15 @@ class Selections:
     def add(self, user: str, selection: Selection) -> str:
         """Store a selection, and return its token."""
         stored, token = self._selections, secrets.token_hex(8)
-        while stored and (len(stored) >= SELECTIONS_MAX or sum(map(len, [selection, *stored.values()])) > ALARMS_MAX):
+        while stored and (len(stored) >= SELECTIONS_MAX or sum(map(len, [selection, *stored.values()])) > ITEMS_MAX):
             sizes: Counter[str] = Counter()
             for (owner, _), one in stored.items():
-                sizes[owner] += max(len(one), ALARMS_MAX // SELECTIONS_MAX)
+                sizes[owner] += max(len(one), ITEMS_MAX // SELECTIONS_MAX)
             del stored[max(stored, key=lambda key: sizes[key[0]])]
         stored[user, token] = selection
         return token
 
     def get(self, user: str, token: str) -> Selection:
         if (user, token) not in self._selections:
-            raise RejectedError("the server no longer knows which alarms were counted; cancel, and open the form again")
+            raise RejectedError("the server no longer knows what was counted; cancel, and open the form again")
         return self._selections[user, token]
