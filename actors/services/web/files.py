@@ -23,6 +23,8 @@ CONTENT_TYPES = {
 CACHE_FOR_EVER = "public, max-age=31536000, immutable"
 COMMENT_LINES = re.compile(rb"^[ \t]*(?://.*|/\*(?:[^*]|\*(?!/))*\*/)$", re.MULTILINE)
 """A JavaScript comment that shares no line with code."""
+STYLE_FILLER = re.compile(rb"/\*.*?\*/|^[ \t]+|\r", re.MULTILINE | re.DOTALL)
+"""The comments and the indentation of a style sheet."""
 
 
 class StaticBody:
@@ -77,6 +79,8 @@ class PageFiles:
         if path.suffix == ".js" and path.parent.name != "vendor":
             # Comments and type annotations are a quarter of the compressed scripts. Line numbers stay valid.
             return COMMENT_LINES.sub(lambda found: b"\n" * found[0].count(b"\n"), content)
+        if path.suffix == ".css":
+            return STYLE_FILLER.sub(b"", content)
         return content
 
 
