@@ -31,7 +31,7 @@ HALF_FULL: dict[str, dict[str, int]] = {
         "accepted": BATCHED,
         "notifications": BATCHED,
         "intake_bytes": 6000,
-        "mqtt_bytes_sent": 12_000,
+        "mqtt_bytes_sent": 20_000,
     },
     ACCESS_POINT: {"publications": BATCHED},
     MATCHER: {"publications": BATCHED},

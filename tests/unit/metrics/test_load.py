@@ -92,7 +92,7 @@ def test_large_mqtt_notifications_are_load():
         load(CONNECTION_POINT, 850, events=1250, notifications=4000, mqtt_bytes_sent=4000 * size)
         for size in (100, 1900)
     )
-    assert small < 0.1 < 0.3 < large
+    assert small < 0.1 < 0.2 < large
 
 
 def test_rules_are_load():
