@@ -33,7 +33,7 @@ from cluster.language.tree import (
 )
 from cluster.language.zones import has_zones, split_zones
 from cluster.messages import Definition
-from cluster.rules.keys import MAX_KEY_PARTS, AttributeKey
+from cluster.rules.keys import MAX_KEY_PARTS
 from cluster.rules.parser import parse_rule
 from cluster.rules.subscription import ZONES_NEED_CONDITION, read_lifetime, read_subscription
 from cluster.wire.frames import Define
@@ -271,7 +271,7 @@ def per_attributes(definition: Definition) -> frozenset[str]:
 @lru_cache(maxsize=1024)
 def _per_attributes(rule: str) -> frozenset[str]:
     query = parse_rule(rule, WIDEST_LIMITS)
-    names = {part.name for part in (query.per.parts if query.per else ()) if isinstance(part, AttributeKey)}
+    names = set(query.per.attributes if query.per else ())
     names -= reserved_names("") | {shown.name for shown in query.show or ()}
     return frozenset(name for name in names if PER_SEPARATOR not in name)
 

@@ -12,10 +12,17 @@ from typing import Any, Final
 
 import msgspec
 
-from cluster.payloads.device_messages import station_name
+from cluster.payloads.device_messages import PUBLISHER, station_name
 from cluster.wire.frames import Facts
 from cluster.wire.mqtt_state import GuestLogin
-from cluster.wire.results import NAME_ATTRIBUTE, PER_ATTRIBUTE, PER_SEPARATOR, SCOPE_ATTRIBUTE, reserved_names
+from cluster.wire.results import (
+    NAME_ATTRIBUTE,
+    PER_ATTRIBUTE,
+    PER_SEPARATOR,
+    SCOPE_ATTRIBUTE,
+    device_named_by,
+    reserved_names,
+)
 
 CACHED_S: Final = 0.2
 """How long a sink uses a list of mutes. `Admin.mute` waits as long, so the mute is in force when it returns."""
@@ -23,8 +30,10 @@ CACHED_S: Final = 0.2
 _KEY_NAMES = {name for name in reserved_names("") if name.startswith("key")}
 
 Subject = tuple[str, ...]
-"""The attributes that all readings behind one alarm have in common. Its others are those of the last reading."""
-PER_PUBLISHER = "publisher()"  # in a Subject: the key is a client id
+"""The attributes that all readings behind one alarm have in common. Its others are those of the last reading.
+
+PUBLISHER means that the key is, or may be, a client id.
+"""
 
 
 class MuteLogin(msgspec.Struct, frozen=True):
@@ -88,7 +97,7 @@ class Mute(msgspec.Struct, frozen=True):
             return bool(self.device) and named <= common  # two tenants' devices can have the same name
         # A topic or a client id can be a gateway's, so it stands for the device only if it has the device's name.
         publisher = attributes.get("key_1", attributes.get("key"))  # `in_zone` adds a second part
-        path = publisher if PER_PUBLISHER in common else "topic" in common and attributes.get("topic")
+        path = publisher if PUBLISHER in common else "topic" in common and attributes.get("topic")
         levels = str(path).split("/") if path else []
         common.update(name for name in (*named, device_key) if name in attributes and str(attributes[name]) in levels)
         return named <= common or device_key in common
@@ -165,6 +174,10 @@ class MuteState(msgspec.Struct):
 def has_values(attributes: Mapping[str, Any], device: Mapping[str, Any], *, exact: bool = False) -> bool:
     """Return whether the attributes include a device's values; see `Mute.exact`."""
     convert = _as_key if exact else _as_name
+    if not device.keys() <= attributes.keys() and (named := device_named_by(attributes)):
+        # Such a result has its device's name in the key, whichever attribute or publisher has supplied it.
+        attribute, name = named
+        attributes = dict.fromkeys(device, "") | {attribute: name, PUBLISHER: name} | dict(attributes)
     return all(convert(attributes.get(name)) == convert(value) for name, value in device.items())
 
 

@@ -31,6 +31,8 @@ def _obstacle(definition: Definition) -> str:
         return "with 'of', its input is computed in the cluster"
     if query.at is not None or query.ordered:
         return "'at' and 'ordered' need each single reading"
+    if query.per is not None and query.per.device is not None:
+        return "device(...) needs each reading's publisher; name the attributes in 'per'"
     if definition.past:
         return "'since' and 'warm' read the stored readings, and summaries are not stored"
     if query.lifetime is not None:

@@ -26,9 +26,10 @@ from cluster.language.inputs import among, tree_inputs
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.text import tree_of_text
 from cluster.messages import Definition
+from cluster.payloads.device_messages import station_name
 from cluster.payloads.flattening import drop_excess
 from cluster.rules.expression import ZONE
-from cluster.rules.keys import AttributeKey, GridCell, key_of_values
+from cluster.rules.keys import AttributeKey, DeviceKey, GridCell, key_of_values
 from cluster.rules.parser import parse_rule
 from cluster.wire.content import take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Facts
@@ -36,6 +37,7 @@ from cluster.wire.results import (
     KEY_PREFIX,
     NOTE_ATTRIBUTE,
     PER_ATTRIBUTE,
+    PER_DEVICE,
     PER_ZONE,
     SEVERITY_ATTRIBUTE,
     STATE_NOTICES,
@@ -82,7 +84,10 @@ class ResultWriter:
         self._scope = scope_of(definition.receives)
         self._reserved = reserved_names(definition.name)
         self._per = sorted(per_attributes(definition))
+        self._device = self._rule.per.device if self._rule.per and self._per else None
         self._marks = [PER_ZONE] if self._rule.zone_test else []
+        if self._device:
+            self._marks.append(PER_DEVICE + self._device.name)
         # A status notice has no key, so it reaches the users of every key. Leave out attributes that the definer's
         # permission restricts, or the notice would reveal one tenant's condition to the others.
         restricted = among(restricted_attributes(definition.receives), self._per)
@@ -107,6 +112,9 @@ class ResultWriter:
         if self._definition.kind != "shared":
             take_content(reading)  # otherwise MQTT subscribers would get the sensor's raw payload instead of the result
             reading = key_values | reading
+        if self._device and facts.key and station_name(own := reading.get(self._device.name)):
+            # The key has a name even for a reading without this attribute, which a role that tests it may not receive.
+            key_values[self._device.name] = own
         added = fact_attributes(self._definition.name, self._scope, facts)
         if self._definition.severity:
             added[SEVERITY_ATTRIBUTE] = self._definition.severity
@@ -139,6 +147,8 @@ class ResultWriter:
         named: dict[str, Any] = {}
         values = iter(facts.key)
         for part in self._rule.per.parts if self._rule.per else ():
+            if isinstance(part, DeviceKey):
+                named |= {name: value for name in part.customers if (value := next(values)) != ""}
             value = next(values)
             if isinstance(part, AttributeKey):
                 named[part.name] = value

@@ -2,13 +2,14 @@
 
 from functools import lru_cache
 
-from cluster.conditions.mutes import PER_PUBLISHER, Subject
+from cluster.conditions.mutes import Subject
 from cluster.language.filter import read_filter
 from cluster.language.inputs import without_terms
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import OneOf
+from cluster.payloads.device_messages import OTHER_NAMES, PUBLISHER
 from cluster.rules.expression import ZONE
-from cluster.rules.keys import AttributeKey, PublisherKey
+from cluster.rules.keys import Per, PublisherKey
 from cluster.rules.subscription import read_subscription
 
 
@@ -20,10 +21,10 @@ def subject_of(subscription: str) -> Subject:
         {one for one in atoms if isinstance(one, OneOf) and not one.negated and len(one.values) == 1}
         for atoms in map(without_terms, read_filter(filter, WIDEST_LIMITS).normal_form)
     ]
-    parts = rule.per.parts if rule and rule.per else ()
-    names = [part.name for part in parts if isinstance(part, AttributeKey)]
-    if len(parts) == 1 and isinstance(parts[0], PublisherKey):
-        names = [PER_PUBLISHER]
+    per = rule.per if rule and rule.per else Per(())
+    names = [PUBLISHER] if per.parts == (PublisherKey(),) else list(per.attributes)
+    if per.device:
+        names += OTHER_NAMES
     if rule and rule.zone_test:
         names.append(ZONE)
     return (*names, *sorted(one.attribute for one in set.intersection(*fixed or [set()])))

@@ -19,7 +19,7 @@ import numpy as np
 from cluster.helpers import fast_paths
 from cluster.index import Hits, Index
 from cluster.messages import SUBSCRIPTION_BITS, Batch
-from cluster.rules.keys import BUCKETS, Per, PublisherKey
+from cluster.rules.keys import BUCKETS, Per
 from cluster.rules.parser import parse_key
 from cluster.wire.columns import U32, U64, UINT32, cut, unpack
 from cluster.wire.draws import draws_of
@@ -135,7 +135,7 @@ class _Buckets:
         if per is None and not known:  # a worker group without a key
             known.update(enumerate(draw % BUCKETS for run in unpacked(self._runs) for draw in draws_of(run)))
         elif per is not None:
-            runs = unpacked(self._runs) if PublisherKey() in per.parts else ()
+            runs = unpacked(self._runs) if per.needs_publisher else ()
             publishers = [run.publisher for run in runs for _ in range(run.count)]
             for place in places:
                 if place not in known:

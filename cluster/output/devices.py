@@ -11,8 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from cluster.output.payloads import texts_named
-from cluster.payloads.device_messages import FALLBACKS, READING, SPARKPLUG_TYPE, station_name
-from cluster.payloads.erasures import FORWARDED_PUBLISHER
+from cluster.payloads.device_messages import FALLBACKS, FORWARDED_PUBLISHER, READING, SPARKPLUG_TYPE, station_name
 from cluster.wire.content import CONTENT, About, about_of
 
 NAMING_COLUMNS: Final = ("publisher", "numbers", "integers", "strings")
@@ -36,10 +35,10 @@ class RowDevices:
             device, topic = map(self._part, FALLBACKS)
             path = pc.replace_substring_regex(topic, SPARKPLUG_TYPE, r"\1")  # differs only for a Sparkplug topic
             names = pc.coalesce(names, pc.if_else(pc.equal(path, topic), None, path), device, topic)
-        for one in reversed(parts):
-            names = pc.coalesce(pc.binary_join_element_wise(one, names, ", "), one, names)
         if names.null_count:
             names = pc.coalesce(names, self._part(FORWARDED_PUBLISHER), self._rows["publisher"])
+        for one in reversed(parts):
+            names = pc.coalesce(pc.binary_join_element_wise(one, names, ", "), names)
         return names
 
     def _part(self, name: str) -> pa.Array:

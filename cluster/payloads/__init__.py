@@ -9,6 +9,7 @@ value is recorded for the log and the console. See docs/reference/payloads.md.
     presets          the built-in rules for common devices and network servers
     mapping          copies values to standard names such as `station`, `time` and `lat`, and converts numeric text
     positions        takes `lat` and `lon` together from one source, and says why a pair is unusable
+    remembered       recognises a location that a network server has only remembered
     degrees          parses latitudes and longitudes that are written as text, or as a pair in one field
     devices          the table that gives fixed sensors a position and other attributes
     documents        chooses the values of a decoded payload that form its one reading, and those of its envelope

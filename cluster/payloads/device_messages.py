@@ -15,6 +15,11 @@ from cluster.wire.content import about_of
 
 READING: Final = "reading"
 FALLBACKS: Final = ("device", "topic")
+FORWARDED_PUBLISHER: Final = "edge.publisher"
+PUBLISHER: Final = "publisher()"
+"""Stands for the publisher's client id among the values that identify a device."""
+OTHER_NAMES: Final = (*FALLBACKS, FORWARDED_PUBLISHER, PUBLISHER)
+"""All that can name a device without the usual attribute, in the order of preference."""
 SPARKPLUG_TYPE: Final = r"spBv1\.0/([^/]*/)[ND](?:BIRTH|DEATH|DATA|CMD)/"
 """Reduces a Sparkplug topic to GROUP/NODE/DEVICE, because the device's name alone is unique only within its node."""
 
@@ -32,6 +37,15 @@ def device_name(attributes: Mapping[str, Any], keys: Sequence[str], *, fallback:
         path, is_sparkplug = re.subn(SPARKPLUG_TYPE, r"\1", topic or "")
         last = path if is_sparkplug else device or topic
     return ", ".join(filter(None, (*parts, last))) or None
+
+
+def listed_name(attributes: Mapping[str, Any], keys: Sequence[str], publisher: str) -> str:
+    """Return a device's name in the console's list. A reading without any name is listed under its publisher."""
+    *customers, last = keys
+    own = device_name(attributes, (last,)) or station_name(attributes.get(FORWARDED_PUBLISHER)) or publisher
+    if not customers:
+        return own
+    return device_name({**attributes, last: own}, keys) or own
 
 
 def station_name(value: object) -> str | None:

@@ -4,13 +4,11 @@ A request names devices as the console lists them: by `device_name`, or else by 
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Any
 
 from cluster.messages.erasures import ErasureRequest
-from cluster.payloads.device_messages import device_name, station_name
+from cluster.payloads.device_messages import listed_name
 from cluster.wire.split import readings_in
-
-FORWARDED_PUBLISHER: Final = "edge.publisher"
 
 
 class ErasedDevices:
@@ -35,7 +33,3 @@ class ErasedDevices:
             for reading in readings_in(attributes)
             for keys, untils_us in self.untils_us.items()
         )
-
-
-def listed_name(attributes: Mapping[str, Any], keys: tuple[str, ...], publisher: str) -> str:
-    return device_name(attributes, keys) or station_name(attributes.get(FORWARDED_PUBLISHER)) or publisher

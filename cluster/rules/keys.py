@@ -1,14 +1,14 @@
 """Computes a reading's grouping key from a rule's `per` clause. A rule keeps separate state for each key.
 
 `per` takes attributes (`station`, or `city, station`), `cell(lat, lon, 1000)` for grid cells of 1000 metres,
-`publisher()` for the publisher's client id, or `all` for a single key. Keys are encoded as bytes; 1 and 1.0 give the
-same key, but 1 and true do not.
+`publisher()` for the publisher's client id, `device(customer, station)` for the devices as the console lists them, or
+`all` for a single key. Keys are encoded as bytes; 1 and 1.0 give the same key, but 1 and true do not.
 
 The grid covers the whole earth. All cells have the same height, and are square at the middle latitude of their row.
 """
 
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 from zlib import crc32
 
@@ -18,7 +18,9 @@ from cluster.errors import FilterError
 from cluster.language import geo
 from cluster.language.printer import literal_text, name_text
 from cluster.language.tree import Scalar
+from cluster.payloads.device_messages import OTHER_NAMES, PUBLISHER, listed_name
 from cluster.rules.expression_parser import ExpressionParser
+from cluster.wire.content import about_of
 
 Key = bytes
 MAX_KEY_PARTS = 8
@@ -46,7 +48,34 @@ class AttributeKey(msgspec.Struct, frozen=True):
 
 class PublisherKey(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
-        return "publisher()"
+        return PUBLISHER
+
+
+class DeviceKey(msgspec.Struct, frozen=True):
+    """A reading's device (`listed_name`). Every reading has one, whichever attributes it lacks.
+
+    The key has the value of each of `customers`, or "" for a missing one, and then the device's own name as text.
+    """
+
+    customers: tuple[str, ...]
+    name: str  # the attribute that usually has the device's own name
+
+    def __str__(self) -> str:
+        return f"device({', '.join(map(name_text, self.names))})"
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        return (*self.customers, self.name)
+
+    def values(self, attributes: Mapping[str, Any], publisher: str) -> list[Scalar]:
+        values: list[Scalar] = []
+        for name in self.customers:
+            if (value := attributes.get(name)) is None:  # a will has its device's names only in its mark
+                value = about.names.get(name, "") if (about := about_of(attributes)) else ""
+            values.append(_plain(value) if type(value) is float else value)
+        own = attributes.get(self.name)
+        values.append(own if own and type(own) is str else listed_name(attributes, (self.name,), publisher))
+        return values
 
 
 class GridCell(msgspec.Struct, frozen=True):
@@ -84,7 +113,7 @@ class GridCell(msgspec.Struct, frozen=True):
                     yield row, column
 
 
-KeyPart = AttributeKey | PublisherKey | GridCell
+KeyPart = AttributeKey | PublisherKey | DeviceKey | GridCell
 
 
 class Per(msgspec.Struct, frozen=True):
@@ -95,8 +124,35 @@ class Per(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
         return ", ".join(map(str, self.parts)) or "all"
 
+    @property
+    def device(self) -> DeviceKey | None:
+        """The clause's `device(...)`, which is then its only part."""
+        return self.parts[0] if self.parts and isinstance(self.parts[0], DeviceKey) else None
+
+    @property
+    def attributes(self) -> tuple[str, ...]:
+        """The attributes whose values are in the key. A cell's coordinates are not."""
+        if self.device:
+            return self.device.names
+        return tuple(part.name for part in self.parts if isinstance(part, AttributeKey))
+
+    @property
+    def needs_publisher(self) -> bool:
+        return self.device is not None or PublisherKey() in self.parts
+
+    def as_named_values(self, device: Mapping[str, Scalar]) -> Mapping[str, Scalar]:
+        """Convert the values that identify a device to those that `named_values` returns for its keys."""
+        if (part := self.device) is None or not (naming := device.keys() & {part.name, *OTHER_NAMES}):
+            return device
+        # A name alone selects every customer's device. Several names describe one device, which may have no customer.
+        unset = dict.fromkeys(part.customers, "") if len(naming) > 1 else {}
+        others = {name: value for name, value in device.items() if name not in naming}
+        return unset | others | {part.name: listed_name(device, (part.name,), str(device.get(PUBLISHER, "")))}
+
     def named_values(self, key: Key) -> dict[str, Key]:
         """Return a key's encoded parts by attribute name, and the publisher under "publisher()". Cells are left out."""
+        if self.device:
+            return {name: _encode([value]) for name, value in zip(self.device.names, key_values(key), strict=False)}
         values, named = iter(key_values(key)), {}
         for part in self.parts:
             value = next(values)
@@ -119,6 +175,8 @@ class Per(msgspec.Struct, frozen=True):
                     return None
                 row = part.row(attributes[part.latitude])
                 values += (row, part.column(row, attributes[part.longitude]))
+            elif type(part) is DeviceKey:
+                values = part.values(attributes, publisher)
             else:
                 values.append(publisher)
         return _encode(values)
@@ -151,14 +209,21 @@ def key_values(key: Key) -> tuple[Scalar, ...]:
 def parse_per(parser: ExpressionParser) -> Per:
     if parser.accept_word("all"):
         return Per(())
-    parts = [_part(parser)]
+    position, parts = parser.position, _listed(parser, _part)
+    if len(parts) > 1 and any(isinstance(part, DeviceKey) for part in parts):
+        raise FilterError("device(...) is a whole key: put the other attributes first inside it", position=position)
+    return Per(parts)
+
+
+def _listed[T](parser: ExpressionParser, read: Callable[[ExpressionParser], T]) -> tuple[T, ...]:
+    parts = [read(parser)]
     while parser.accept(","):
         if len(parts) == MAX_KEY_PARTS:
             raise FilterError(
                 f"a key of more than {MAX_KEY_PARTS} parts", position=parser.position, limit=MAX_KEY_PARTS
             )
-        parts.append(_part(parser))
-    return Per(tuple(parts))
+        parts.append(read(parser))
+    return tuple(parts)
 
 
 def _part(parser: ExpressionParser) -> KeyPart:
@@ -169,10 +234,13 @@ def _part(parser: ExpressionParser) -> KeyPart:
     if name == "publisher":
         parser.expect(")")
         return PublisherKey()
+    if name == "device":
+        *customers, own = _listed(parser, ExpressionParser.name)
+        parser.expect(")")
+        return DeviceKey(tuple(customers), own)
     if name != "cell":
-        raise FilterError(
-            f"per takes attributes, cell(lat, lon, metres), publisher() and all, not {name!r}()", position=position
-        )
+        known = "attributes, device(station), cell(lat, lon, metres), publisher() and all"
+        raise FilterError(f"per takes {known}, not {name!r}()", position=position)
     latitude = parser.name()
     parser.expect(",")
     longitude = parser.name()

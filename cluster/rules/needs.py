@@ -25,10 +25,11 @@ from cluster.language.fitting import Fit, Seen, misfits_of, operand_kinds
 from cluster.language.normal import ANY_KIND, BOOL, NUMBER, STRING
 from cluster.language.tree import HasPosition, KindTest, Membership, attributes_of
 from cluster.language.variables import ContextName
+from cluster.payloads.device_messages import FALLBACKS
 from cluster.rules.compiled import RowMemory
 from cluster.rules.durations import SECOND
 from cluster.rules.expression import Aggregate, HowMany, InZone, LastTold, LastValue, Selected, is_stateful
-from cluster.rules.keys import AttributeKey, GridCell
+from cluster.rules.keys import AttributeKey, DeviceKey, GridCell
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.skips import value_text
 from cluster.rules.windows import NEVER
@@ -50,6 +51,8 @@ def key_needs(parsed: ParsedRule) -> dict[str, int]:
             needs[part.name] = VALUE
         elif isinstance(part, GridCell):
             needs |= {part.latitude: NUMBER, part.longitude: NUMBER}
+        elif isinstance(part, DeviceKey):
+            needs |= dict.fromkeys((*part.names, *FALLBACKS), ANY_KIND)  # any of them may be missing
     return needs
 
 
@@ -110,7 +113,8 @@ def unfit_name(needs: Mapping[str, int], attributes: Mapping[str, Any]) -> str |
 
 def fit_with_rule(fit: Fit, parsed: ParsedRule, seen: Seen) -> Fit:
     """Extend the check of a subscription's filter against observed readings to the attributes of its rule."""
-    required = key_needs(parsed) | ({} if parsed.at is None else {parsed.at: NUMBER | STRING})
+    required = {name: kinds for name, kinds in key_needs(parsed).items() if kinds != ANY_KIND}
+    required |= {} if parsed.at is None else {parsed.at: NUMBER | STRING}
     values = value_needs(parsed)
     misfits = misfits_of(values | required, seen)
     unfit = {one.attribute for one in misfits}

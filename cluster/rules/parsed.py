@@ -25,7 +25,7 @@ from cluster.language.printer import expression_text, literal_text, name_text
 from cluster.language.tree import Scalar, attributes_of
 from cluster.rules import expression
 from cluster.rules.expression import ZONE, Aggregate, InZone
-from cluster.rules.keys import AttributeKey, GridCell, Key, Per, key_of_values
+from cluster.rules.keys import DeviceKey, GridCell, Key, Per, key_of_values
 from cluster.rules.spans import Months, ReadingCount, Span, fits_local_clock, length_of, span_text
 
 RULES = ("when", "silent", "top", "at_most", "every", "only", "show")
@@ -215,8 +215,8 @@ def _check_zones(parsed: ParsedRule, tests: int) -> None:
             raise FilterError(
                 f"{ZONE!r} and its properties exist only in the results: test them in a subscription or a chain"
             )
-    for part in parsed.per.parts if parsed.per else ():
-        if isinstance(part, AttributeKey) and part.name.partition(".")[0] == ZONE:
+    for name in parsed.per.attributes if parsed.per else ():
+        if name.partition(".")[0] == ZONE:
             raise FilterError(f"with in_zone, 'per' names only the device; the rule adds {ZONE!r} to each result's key")
 
 
@@ -229,7 +229,7 @@ def _check_expected(parsed: ParsedRule) -> None:
             raise FilterError("'expect box(...)' needs 'per cell(...)'")
         if len(parsed.expected_keys()) > MAX_EXPECTED:
             raise FilterError(f"the box has more than {MAX_EXPECTED} cells", limit=MAX_EXPECTED)
-    elif len(parts) != 1 or isinstance(parts[0], GridCell):
+    elif len(parts) != 1 or isinstance(parts[0], GridCell | DeviceKey):
         raise FilterError("'expect' with values needs 'per' with one attribute or publisher()")
 
 

@@ -32,7 +32,7 @@ from cluster.language.context import NO_CONTEXT, Context
 from cluster.language.tree import Scalar
 from cluster.language.zones import Zones, zones_of
 from cluster.messages.erasures import ErasureRequest
-from cluster.payloads.erasures import listed_name
+from cluster.payloads.device_messages import PUBLISHER, listed_name
 from cluster.payloads.reading_time import EDGE_TIME, ORIGIN_TIME
 from cluster.rules.clocks import ASSUMED, KeyClock
 from cluster.rules.event_time import BUFFERED_SIZE, EventTime, timestamp_us
@@ -663,7 +663,7 @@ class RunningRule:
         for key in self._keys():
             key_parts = {} if self._per is None else self._per.named_values(key)
             own = {name: key_values(value)[0] for name, value in key_parts.items()}
-            if own and listed_name(own, request.keys, str(own.get("publisher()", ""))) in names:
+            if own and listed_name(own, request.keys, str(own.get(PUBLISHER, ""))) in names:
                 results += self._retire_among([key], own, now_us)
             elif ranked_by is not None and isinstance(row := self.rows.get(key), TopRow):
                 for device in [own | {ranked_by: key_values(one)[0]} for one in row.names]:
@@ -672,14 +672,15 @@ class RunningRule:
         return results
 
     def _retire_among(self, keys: Iterable[Key], device: Mapping[str, Scalar], now_us: int) -> list[RuleResult]:
-        device_values = {name: key_of_values((value,)) for name, value in device.items()}
+        named = device if self._per is None else self._per.as_named_values(device)
+        device_values = {name: key_of_values((value,)) for name, value in named.items()}
         results: list[RuleResult] = []
         deleted = set()
         for key in keys:
             key_parts = {} if self._per is None else self._per.named_values(key)
             if any(key_parts.get(name, value) != value for name, value in device_values.items()):
                 continue
-            row, rest = self.rows.get(key), {name: value for name, value in device.items() if name not in key_parts}
+            row, rest = self.rows.get(key), {name: value for name, value in named.items() if name not in key_parts}
             at_us = max(self._time_of(key, now_us - self._skew_us), -NEVER if row is None else row.time_us)
             if not rest:  # the key alone identifies the device
                 deleted.add(key)

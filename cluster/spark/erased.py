@@ -6,13 +6,16 @@ from collections.abc import Sequence
 from pyspark.sql import Column
 from pyspark.sql import functions as F
 
-from cluster.payloads.erasures import FORWARDED_PUBLISHER, ErasedDevices
+from cluster.payloads.device_messages import FORWARDED_PUBLISHER
+from cluster.payloads.erasures import ErasedDevices
 from cluster.spark.attributes import any_of
 from cluster.spark.devices import device_name, name_part
 
 
 def listed_name(keys: Sequence[str]) -> Column:
-    return F.coalesce(device_name(keys), F.nullif(name_part(FORWARDED_PUBLISHER), F.lit("")), F.col("publisher"))
+    forwarded = F.nullif(name_part(FORWARDED_PUBLISHER), F.lit(""))
+    own = F.coalesce(device_name(keys[-1:]), forwarded, F.col("publisher"))
+    return F.concat_ws(", ", device_name(keys[:-1], fallback=False), own) if keys[:-1] else own
 
 
 def is_erased(erased: ErasedDevices) -> Column:

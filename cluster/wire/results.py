@@ -5,7 +5,7 @@ attributes, so that filters can test it. For a shared rule, these attribute name
 SDK removes them, so subscribers see the same attributes as they would without sharing.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from cluster.wire.content import CONTENT
@@ -45,6 +45,8 @@ text that starts with PER_SEPARATOR.
 """
 PER_ZONE: Final = "in_zone()"
 """Listed in PER_ATTRIBUTE if the rule has `in_zone`, which appends the zone's name to the key."""
+PER_DEVICE: Final = "device()"
+"""Listed in PER_ATTRIBUTE if the rule has `per device(...)`, followed by the attribute that usually has the name."""
 PER_SEPARATOR: Final = "\n"
 STATE_NOTICES: Final = ("restarted", "ended")
 """The result kinds that announce that a condition has lost its state.
@@ -118,12 +120,17 @@ def fact_attributes(name: str, scope: str, facts: Facts) -> dict[str, Any]:
     if facts.key is not None and len(facts.key) == 1:
         values["key"] = facts.key[0]
     elif facts.key:
-        values["key"] = ", ".join(map(str, facts.key))
+        values["key"] = key_text(facts.key)
         values.update(zip(_KEY_PARTS, facts.key, strict=False))
     optional = {"since": facts.since_us / 1e6, "rank": facts.rank, "late": facts.late}
     values |= {one: value for one, value in optional.items() if value}
     prefix = _prefix(name)
     return {prefix + one: value for one, value in values.items()} | {SCOPE_ATTRIBUTE: scope}
+
+
+def key_text(parts: Iterable[object]) -> str:
+    """Join the parts of a key, like a device's name. An empty part, such as a missing customer, is left out."""
+    return ", ".join(filter(None, map(str, parts)))
 
 
 def key_in(result: Mapping[str, Any]) -> list[Any]:
@@ -134,6 +141,16 @@ def key_in(result: Mapping[str, Any]) -> list[Any]:
 def key_of(result: Mapping[str, Any]) -> dict[str, Any]:
     """Return the attributes by which a result's condition groups its readings, with their values."""
     return {name: result[name] for name in str(result.get(PER_ATTRIBUTE, "")).split(PER_SEPARATOR) if name in result}
+
+
+def device_named_by(result: Mapping[str, Any]) -> tuple[str, str] | None:
+    """For a result of `per device(..., station)`, return "station" and the name that stands in for its value."""
+    listed = str(result.get(PER_ATTRIBUTE, "")).split(PER_SEPARATOR)
+    parts = key_in(result)[: -1 if PER_ZONE in listed else None]
+    for entry in listed:
+        if entry.startswith(PER_DEVICE) and parts:
+            return entry.removeprefix(PER_DEVICE), str(parts[-1])
+    return None
 
 
 def take_facts(publisher: str, sequence: int, attributes: dict[str, Any]) -> Facts | None:

@@ -23,6 +23,7 @@ from cluster.wire.results import (
     PER_ATTRIBUTE,
     SCOPE_ATTRIBUTE,
     SEVERITY_ATTRIBUTE,
+    key_text,
     per_text,
 )
 
@@ -62,7 +63,7 @@ def values_of(notification: Notification) -> Mapping[str, Any]:
     facts = {
         "what": notification.what,
         "at": notification.at,
-        "key": ", ".join(map(str, per)) if isinstance(per, tuple) else per,
+        "key": key_text(per) if isinstance(per, tuple) else per,
         "since": notification.since,
         "rank": notification.rank,
     }

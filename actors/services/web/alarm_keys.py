@@ -10,7 +10,7 @@ from typing import Any
 
 from actors.services.web.portal.coordinates import CoordinateNames
 from actors.services.web.zones import zone_of
-from cluster.wire.results import key_in, key_of, reserved_names
+from cluster.wire.results import key_in, key_of, key_text, reserved_names
 
 
 def printed_key(result: Mapping[str, Any], coordinates: CoordinateNames, visible: Collection[str] = ()) -> str:
@@ -31,5 +31,5 @@ def printed_key(result: Mapping[str, Any], coordinates: CoordinateNames, visible
         return bool(visible) if is_cell(part) else part not in hidden
 
     if all(map(is_cell, parts)):
-        return ", ".join(map(str, parts))  # the alarm is about an area, and names no device
-    return ", ".join(str(part) for part in parts if is_shown(part))
+        return key_text(parts)  # the alarm is about an area, and names no device
+    return key_text(filter(is_shown, parts))

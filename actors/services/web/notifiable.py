@@ -18,7 +18,6 @@ from cluster.language.text import tree_of_text
 from cluster.language.tree import all_of
 from cluster.messages import Definition
 from cluster.messages.documents import Document
-from cluster.rules.keys import AttributeKey
 from cluster.rules.parser import parse_rule
 from cluster.users.permission import Permission
 
@@ -76,5 +75,4 @@ def _alarm_rule(name: str, text: str, of: tuple[str, ...], receives: str) -> Ala
     rule = parse_rule(definition.rule, WIDEST_LIMITS)
     if rule.when is None and rule.silent is None:
         return None
-    parts = rule.per.parts if rule.per else ()
-    return AlarmRule(definition, frozenset(part.name for part in parts if isinstance(part, AttributeKey)))
+    return AlarmRule(definition, frozenset(rule.per.attributes if rule.per else ()))

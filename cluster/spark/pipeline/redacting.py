@@ -12,8 +12,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from cluster.payloads.device_messages import FALLBACKS, device_name
-from cluster.payloads.erasures import FORWARDED_PUBLISHER, ErasedDevices, listed_name
+from cluster.payloads.device_messages import FALLBACKS, FORWARDED_PUBLISHER, device_name, listed_name
+from cluster.payloads.erasures import ErasedDevices
 from cluster.spark.pipeline.arrays import Flags, Integers, distinct, integers
 from cluster.spark.pipeline.columns import BATCH, DERIVED, RESCUED, TIME, Columns, Layout, Sources
 from cluster.spark.pipeline.files import DataFile

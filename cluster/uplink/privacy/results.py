@@ -24,7 +24,6 @@ from cluster.language.printer import text_of
 from cluster.language.tree import And, Not, Tree, all_of
 from cluster.language.zones import join_zones, parts_in
 from cluster.messages import Definition
-from cluster.rules.keys import PublisherKey
 from cluster.rules.needs import key_needs, value_needs
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.parser import parse_rule
@@ -162,7 +161,7 @@ def _input_refusal(definition: Definition, hiding: Hiding, *, is_report: bool) -
 
 def _key_refusal(rule: ParsedRule, hiding: Hiding, *, is_report: bool) -> str:
     """Return a reason if a rule's `per` may reveal a hidden publisher or topic, or else ""."""
-    is_per_publisher = rule.per is not None and PublisherKey() in rule.per.parts
+    is_per_publisher = rule.per is not None and rule.per.needs_publisher
     if is_per_publisher and hiding.hides_publisher:
         return "reports the publisher in `per`, which `without` or `only` hides"
     if is_report and hiding.hides_text and (is_per_publisher or TOPIC in key_needs(rule)):

@@ -32,6 +32,7 @@ from cluster.rules.rows import RuleBudget, RuleLimits, RuleResult
 from cluster.rules.skips import REASONS
 from cluster.rules.subscription import read_subscription
 from cluster.rules.trial import Trial as LocalRun
+from cluster.wire.results import key_text
 
 WORK_S = 15.0
 ALARMS_MAX = 10_000
@@ -211,4 +212,4 @@ class _Run:
 
 def _key_text(key: object) -> str:
     parts = () if key is None else key if isinstance(key, tuple) else (key,)
-    return ", ".join(map(str, parts))[:KEY_CHARACTERS]
+    return key_text(parts)[:KEY_CHARACTERS]
