@@ -8,6 +8,7 @@ tokens             JWT validation
 directory          authentication by an external HTTP service
 template           role filters with the placeholders `{user}` and `{client}`
 permission         one user's effective permission
+customers          the attributes by which the roles distinguish customers
 publishing_rights  enforcement of a role's `set` and `publish` on publications and replacing keys
 payload_binding    finding and replacing attribute values in a JSON payload
 imitations         renames the attribute by which a reading could pass for a condition's result

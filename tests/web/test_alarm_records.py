@@ -167,9 +167,9 @@ async def test_a_customer_sees_its_devices_values_and_mutes_only_its_own_alarms(
         key, acme, bolt, portal = [await console_as(fleet, user) for user in (None, "acme", "bolt", "portal")]
         first = {"iccid": 8949020000123456162} | truck("acme-1", 9.5)
         await fleet.boss.publish_many([first, truck("bolt-1", 9), truck("acme-1", 25)])
-        page = await until(acme, "alarms", lambda found: "['temp', 25" in str(found), device="acme-1")
+        page = await until(acme, "alarms", lambda found: "['temp', 25" in str(found), device="acme, acme-1")
         (own,) = page["alarms"]
-        assert (own["device"], own["values"]) == ("acme-1", [["temp", 9.5], ["iccid", "8949020000123456162"]])
+        assert (own["device"], own["values"]) == ("acme, acme-1", [["temp", 9.5], ["iccid", "8949020000123456162"]])
         assert page["thresholds"] == [{"condition": "warm", "attribute": "temp", "operator": ">", "value": 8}]
 
         everything, until_s = dict.fromkeys(("warm acme, acme-1", "warm bolt, bolt-1", "city")), time.time() + 3600
@@ -177,8 +177,8 @@ async def test_a_customer_sees_its_devices_values_and_mutes_only_its_own_alarms(
         await portal("alarm-mute", 403, condition="warm", until_s=until_s)
         await acme("alarm-mute", 403, condition="city", until_s=until_s)
         await acme("alarm-mute", 400, activation=found["warm bolt, bolt-1"]["activation"], until_s=until_s)
-        await acme("alarm-mute", 400, device="bolt-1", until_s=until_s)
-        for target in ({"device": "acme-1"}, {"condition": "warm"}, {"activation": own["activation"]}):
+        await acme("alarm-mute", 400, device="bolt, bolt-1", until_s=until_s)
+        for target in ({"device": "acme, acme-1"}, {"condition": "warm"}, {"activation": own["activation"]}):
             await acme("alarm-mute", until_s=until_s, note="workshop", **target)
             muted = {name: one["muted_until_s"] for name, one in (await alarms_become(key, everything)).items()}
             assert muted == everything | {"warm acme, acme-1": until_s}

@@ -64,7 +64,11 @@ CONDITIONS = {
 }
 OWN_CONDITION = "acme/own", "exists pulse then when pulse > 0 per truck"
 """Runs under the customer's role, so its past depends on the earlier roles."""
-SUBJECTS = {"devices": list(SENDS), "quantities": ["temp", "speed", "door"], "conditions": ["depot", "acme/own"]}
+NAMES = [
+    *SENDS,
+    *(f"{name.partition('-')[0]}, {name}" for name in SENDS),
+]  # with the customer, for those who see several
+SUBJECTS = {"devices": NAMES, "quantities": ["temp", "speed", "door"], "conditions": ["depot", "acme/own"]}
 
 
 @pytest.fixture(autouse=True)

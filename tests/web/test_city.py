@@ -197,7 +197,7 @@ async def test_sources_and_gaps_are_drawn_on_request_and_follow_the_announcement
         )
         await expect(page.locator("#map .source")).to_have_count(1)
         await expect(page.locator("#map .gap")).to_have_count(14)
-        assert page.url.endswith("&sources")
+        assert page.url.endswith("?sources")
         await page.set_viewport_size({"width": 320, "height": 640})
         assert await page.evaluate(FITS)
         assert await accessibility_findings(page) == []

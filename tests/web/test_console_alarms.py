@@ -236,7 +236,9 @@ async def test_an_operator_tunes_saves_acknowledges_and_removes_in_the_browser(t
         await page.get_by_role("link", name="New condition").click()
         for label, value in (("Name", "warm"), ("Attribute", "temp"), ("Threshold", "8")):
             await page.get_by_label(label, exact=True).fill(value)
-        await expect(page.locator("dd.rule-text")).to_have_text("temp is number then when temp > 8 per truck")
+        await expect(page.locator("dd.rule-text")).to_have_text(
+            "temp is number then when temp > 8 per device(customer, truck)"
+        )
         await expect(page.get_by_text("4 alarms for 2 devices")).to_be_visible()
         await page.get_by_label("Threshold").fill("10")
         await expect(page.get_by_text("2 alarms for 2 devices")).to_be_visible()
@@ -247,7 +249,7 @@ async def test_an_operator_tunes_saves_acknowledges_and_removes_in_the_browser(t
         await page.get_by_role("link", name="Active").click()
 
         await fleet.boss.publish_many([truck("acme-1", 11), truck(HOSTILE, 11), truck("acme-2", 9)])
-        await page.get_by_role("button", name=f"Acknowledge warm {HOSTILE}").click()
+        await page.get_by_role("button", name=f"Acknowledge warm {truck(HOSTILE, 0)['customer']}").click()
         await expect(page.get_by_text("2 active alarms, 1 not acknowledged.")).to_be_visible()
         await expect(page.get_by_role("listitem").filter(has_text=HOSTILE)).to_contain_text("by the console key")
         await check_screen(page)

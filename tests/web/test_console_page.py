@@ -48,7 +48,7 @@ async def test_an_operator_follows_a_loss_to_its_reason_by_keyboard(tmp_path, br
         await expect(main).to_contain_text("with policy drop_oldest")
         await check_screen(page)
 
-        await press(page, "link", f"Why? {HOSTILE}")
+        await press(page, "link", "Why?")
         await tab_to(page, page.get_by_label("A filter"))
         await page.keyboard.type("n in (3, 9)\n")
         await expect(page.get_by_role("radio")).to_have_count(2)

@@ -60,7 +60,7 @@ async def test_an_operator_runs_the_fleet(tmp_path, browser, monkeypatch):
     ):
         main, verdict = page.get_by_role("main"), page.locator(".answer").first
         await expect(verdict).to_contain_text("Yes.")
-        await find_the_silent_truck(page, "10,000", ["acme-3777", "bolt-3777"])
+        await find_the_silent_truck(page, "10,000", ["acme, acme-3777", "bolt, bolt-3777"])
 
         await tune_an_alarm(page, "warm", {"6": "8 alarms for 3 devices", "8": "2 alarms for 2 devices"})
         assert (await console.cluster.admin.conditions(), hook.requests) == ([], [])

@@ -38,7 +38,7 @@ async def test_alarms_are_acknowledged_muted_and_found_again(tmp_path, browser, 
         await report(broker, 4, "bolt-1")
         await expect(main).to_contain_text("No active alarm")
         before_s = time.time()
-        await confirm(page, "Mute bolt-1", "in the workshop")
+        await confirm(page, "Mute bolt, bolt-1" if user == "boss" else "Mute bolt-1", "in the workshop")
         (mute,) = await broker.admin.mutes()
         assert before_s - 60 <= mute.until_s - 3600 <= time.time()
         await follow(page, "Past alarms")

@@ -10,14 +10,14 @@ import aiohttp
 import msgspec
 import pytest
 
-from actors.services.web.console.devices import charts, directory, gateways, index, scanning, screen
+from actors.services.web.console.devices import charts, directory, gateways, index, record, scanning, screen
 from actors.services.web.console.key import new_key
 from actors.services.web.site import Site
 from cluster.client import connect
 from cluster.config import config_from
 from cluster.mqtt.packets import PubackPacket, PublishPacket
 from cluster.output.rows import Row, table_of
-from cluster.payloads.device_messages import device_name, message_kind
+from cluster.payloads.device_messages import listed_name, message_kind
 from cluster.readings.reading import ReadingColumns
 from cluster.testing import LocalCluster
 from cluster.users.permission import EVERYTHING_ALLOWED
@@ -141,7 +141,7 @@ def test_the_vectorised_names_and_kinds_equal_the_definition(keys):
     (rows,) = table_of(0, [Row(n, 1, "p", 1, n, None, 0, 0, one, [], []) for n, one in enumerate(given)]).to_batches()
     for start in (0, 33):
         found = scanning.with_devices(rows[start:], keys)
-        assert found["device"].to_pylist() == [device_name(one, keys) or "p" for one in given[start:]]
+        assert found["device"].to_pylist() == [listed_name(one, keys, "p") for one in given[start:]]
         assert found["kind"].to_pylist() == list(map(message_kind, given[start:]))
 
 
@@ -255,7 +255,7 @@ async def test_an_index_of_format_1_keeps_its_devices_and_loses_its_side_topics(
 
 async def test_bounds_are_kept_and_shown(tmp_path, monkeypatch):
     monkeypatch.setitem(index.ROWS_MAX, "device", 60)
-    monkeypatch.setattr(index, "VALUES_MAX", 3)
+    monkeypatch.setattr(record, "VALUES_MAX", 3)
     store(tmp_path, [(100 - n, {"station": f"{n:02}"}) for n in range(70)])
     store(
         tmp_path, [(2, {"station": "69", "old": 1, "older": 2}), (1, message("t" * 999, b"\xff" * 9000, station="69"))]
@@ -288,7 +288,7 @@ async def test_a_customer_sees_only_the_readings_that_its_role_allows(tmp_path):
     async with console_of(tmp_path) as console:
         acme, bolt = await console.log_in("acme"), await console.log_in("bolt")
         everything = await console.ask("devices")
-        assert (everything["total"], [one["name"] for one in everything["gateways"]]) == (3, ["bridge"])
+        assert (everything["total"], [one["name"] for one in everything["gateways"]]) == (4, ["bridge"])
         assert names(await console.ask("devices", token=acme)) == ["secret", "truck"]
         listed, truck = (
             await console.ask("devices", token=bolt),
@@ -297,8 +297,8 @@ async def test_a_customer_sees_only_the_readings_that_its_role_allows(tmp_path):
         assert (listed["total"], names(listed), listed["gateways"]) == (1, ["truck"], [])
         assert (truck["message"]["payload"], truck["message"]["format"]) == ('{"temp": 2}', "json")
         assert not [word for word in ("secret", "acme", "earlier") if word in str([listed, truck])]
-        for user, expected in ((None, [1, 2, 3]), (acme, [3]), (bolt, [2])):
-            assert (await chart_of(console, "truck", "temp", token=user))["temp"]["values"] == expected
+        for user, name, expected in ((None, "bolt, truck", [1, 2]), (acme, "truck", [3]), (bolt, "truck", [2])):
+            assert (await chart_of(console, name, "temp", token=user))["temp"]["values"] == expected
         for name in ("device", "device-chart", "device-csv", "device-message"):
             for hidden in ("secret", "earlier"):
                 assert "is listed" in (await console.ask(name, 400, token=bolt, device=hidden))["error"]

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from actors.services.web.console.alarms.history import AlarmLedger
-from actors.services.web.history.erasing import _station_of
+from actors.services.web.history.erasing import _values_of
 from actors.services.web.output import erased_devices
 from actors.services.web.portal.alarm_log import AlarmResult
 from actors.services.web.portal.positions import POSITION
@@ -36,20 +36,20 @@ async def test_the_history_loses_a_device_even_if_the_output_no_longer_has_its_r
         assert await values(history) == [3]
 
 
-KEYS = ("customer", "station")
+KEYS = ("station", "sensor")
 
 
-def customers_history(folder, keys=KEYS):
+def sensors_history(folder, keys=KEYS):
     config = msgspec.structs.replace(config_of(folder), device_key=keys)
     return contextlib.closing(public_history(config, ["no2", "door"]))
 
 
-def readings_of(customer, number):
-    """Return readings of which some have the same time as every other customer's, and the first expires."""
+def readings_of(sensor, number):
+    """Return readings of which some have the same time as every other sensor's, and the first expires."""
     times = (-(40 + number) * 86_400, 0, 600 * number, 3600 + number)
     doors = (number == 2, False, True, True)
     return [
-        reading(at, 10 * number + at % 7, customer=customer, lat=number + at / 1e7, door=door)
+        reading(at, 10 * number + at % 7, sensor=sensor, lat=number + at / 1e7, door=door)
         for at, door in zip(times, doors, strict=True)
     ]
 
@@ -61,32 +61,32 @@ async def everything(history):
     return charts, pasts, await history.track("Retiro", 60)
 
 
-@pytest.mark.parametrize("customers", ["ab", "ba", "b", "abc", "bac", "bca"])
+@pytest.mark.parametrize("sensors", ["ab", "ba", "b", "abc", "bac", "bca"])
 @pytest.mark.parametrize("is_one_batch", [False, True])
-async def test_a_shared_station_keeps_the_other_customers_past(tmp_path, customers, is_one_batch):
-    """The history must equal one that has never had the readings of the erased customer, "a"."""
+async def test_a_shared_station_keeps_the_other_sensors_past(tmp_path, sensors, is_one_batch):
+    """The history must equal one that has never had the readings of the erased sensor, "a"."""
     found = []
-    for folder, included in ((tmp_path / "erased", customers), (tmp_path / "never", customers.replace("a", ""))):
-        with customers_history(folder) as history:
-            for customer in included:
-                write(folder, readings_of(customer, "abc".index(customer) + 1))
+    for folder, included in ((tmp_path / "erased", sensors), (tmp_path / "never", sensors.replace("a", ""))):
+        with sensors_history(folder) as history:
+            for sensor in included:
+                write(folder, readings_of(sensor, "abc".index(sensor) + 1))
                 if not is_one_batch:
                     await history.catch_up()
             assert [list(one) for one in (await everything(history))[1]] == [["Retiro"]] * 3
             expire(folder / "output", 0, 4 * len(included))
             if folder.name == "erased":
-                erase(LocalDisk(folder / "output"), "a, Retiro", until_us=ACCEPTED_US, keys=KEYS)
+                erase(LocalDisk(folder / "output"), "Retiro, a", until_us=ACCEPTED_US, keys=KEYS)
             found.append(await everything(history))
     assert found[0] == found[1]
 
 
-@pytest.mark.parametrize("names", [("a, Retiro", "b, Retiro"), ("Retiro",)])
+@pytest.mark.parametrize("names", [("Retiro, a", "Retiro, b"), ("Retiro",)])
 async def test_no_copy_of_a_shared_station_remains(tmp_path, names):
     write(tmp_path, [*readings_of("a", 1), *readings_of("b", 2)])
-    with customers_history(tmp_path) as history:
+    with sensors_history(tmp_path) as history:
         await history.catch_up()
         for name in names:
-            erase(LocalDisk(tmp_path / "output"), name, until_us=ACCEPTED_US, keys=KEYS[-name.count(",") - 1 :])
+            erase(LocalDisk(tmp_path / "output"), name, until_us=ACCEPTED_US, keys=KEYS[: name.count(",") + 1])
             await history.catch_up()
     (path,) = (tmp_path / "history").glob("*.sqlite")
     with contextlib.closing(sqlite3.connect(path)) as database:
@@ -95,25 +95,25 @@ async def test_no_copy_of_a_shared_station_remains(tmp_path, names):
 
 
 async def test_readings_from_a_time_without_the_keys_may_be_the_erased_devices(tmp_path):
-    for at, (customer, keys) in enumerate([("b", KEYS), ("a", None), ("b", KEYS)]):
-        write(tmp_path, [reading(3600 * at, at, customer=customer)])
-        with customers_history(tmp_path, keys) as history:
+    for at, (sensor, keys) in enumerate([("b", KEYS), ("a", None), ("b", KEYS)]):
+        write(tmp_path, [reading(3600 * at, at, sensor=sensor)])
+        with sensors_history(tmp_path, keys) as history:
             assert await values(history) == [*range(at + 1)]
     expire(tmp_path / "output", 0, 3)
-    erase(LocalDisk(tmp_path / "output"), "a, Retiro", until_us=ACCEPTED_US, keys=KEYS)
-    with customers_history(tmp_path) as history:
+    erase(LocalDisk(tmp_path / "output"), "Retiro, a", until_us=ACCEPTED_US, keys=KEYS)
+    with sensors_history(tmp_path) as history:
         assert await values(history) == [2]
 
 
 async def test_a_history_of_0_26_keeps_everything_and_gets_a_format_that_0_26_refuses(tmp_path):
     write(tmp_path, readings_of("a", 1))
-    with customers_history(tmp_path, keys=None) as history:
+    with sensors_history(tmp_path, keys=None) as history:
         before = await everything(history)
     (path,) = (tmp_path / "history").glob("*.sqlite")
     with contextlib.closing(sqlite3.connect(path)) as database:
         database.executescript("drop table owner; drop table owner_key; pragma user_version = 2")
     expire(tmp_path / "output", 0, 4)
-    with customers_history(tmp_path) as history:
+    with sensors_history(tmp_path) as history:
         assert await history.track("Retiro", 60) == before[-1]  # before the migration
         assert await everything(history) == before
     with contextlib.closing(sqlite3.connect(path)) as database:
@@ -121,11 +121,11 @@ async def test_a_history_of_0_26_keeps_everything_and_gets_a_format_that_0_26_re
         assert database.execute("pragma user_version").fetchone() > (2,)
 
 
-def test_another_customers_history_keeps_its_station_of_the_same_name():
+def test_another_customers_history_keeps_its_values_of_the_same_name():
     request = ErasureRequest(("acme, m7",), ("customer", "station"), 0)
     for user, station in (("acme", "m7"), ("bolt", None)):
         permission = Permission(user, "customer", Role(receive='customer == "{user}"'))
-        assert _station_of("acme, m7", request, "station", permission) == station
+        assert _values_of("acme, m7", request, "station", permission).get("station") == station
 
 
 def test_the_records_of_an_erased_devices_alarms_are_deleted():

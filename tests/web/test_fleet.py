@@ -164,7 +164,7 @@ async def test_a_history_of_the_previous_format_is_readable_and_gains_tracks(tmp
     with contextlib.closing(sqlite3.connect(next(tmp_path.glob("history/*.sqlite")))) as database:
         database.executescript("drop table timeline; drop table report; pragma user_version = 1")
     with contextlib.closing(public_history(config_of(tmp_path), ["no2"])) as history:
-        assert [one.value for one in (await history.past("no2", 60))["Retiro"].measurements] == [7, 8]
+        assert [one.value for one in (await history.past("no2", 60))["Retiro"].readings.measurements] == [7, 8]
         await history.catch_up()
         assert [place for _, place in (await history.track("Retiro", 1)).positions] == [[40.4, -3.7], [41, -3.7]]
         assert len((await history.chart("Retiro", "no2", 1)).points) == 2
@@ -172,6 +172,6 @@ async def test_a_history_of_the_previous_format_is_readable_and_gains_tracks(tmp
 
 def test_the_interval_follows_a_station_that_now_reports_more_often():
     series = StationSeries("a", Measurement(0, 1, None, None))
-    for time_s in [*range(300, 86_401, 300), *range(86_402, 86_420, 2)]:
+    for time_s in [*range(300, 86_401, 300), *range(86_402, 86_500, 2)]:
         series.add(Measurement(time_s, 1, None, None), ("a", 1), time_s)
-    assert series.row({8: 6, 24: 18}).interval_s == 2
+    assert series.row({8: 6, 24: 18}).stale_after_s == 120

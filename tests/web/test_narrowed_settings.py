@@ -88,9 +88,10 @@ async def test_a_track_follows_todays_quantities_and_scope(tmp_path, is_released
             assert {name: await latitudes(history, name) for name in shown} == shown
             assert {name: await latitudes(history, name, 1000 * (NOW + 9)) for name in shown} == shown
             markers = {
-                name: [one.latitude for one in past.fixes] for name, past in (await history.past("no2", 99)).items()
+                name: [one.latitude for one in past.fixes.measurements]
+                for name, past in (await history.past("no2", 99)).items()
             }
-            assert markers == {name: shown[name] for name in ("roof", "ahead", "bus", "car")}
+            assert markers == {name: shown[name][-1:] for name in ("roof", "ahead", "bus", "car")}
 
 
 @pytest.mark.parametrize("hidden", [{"speed": 9}, {"door": "open"}])
@@ -137,10 +138,10 @@ async def test_states_and_groups_follow_todays_limits(tmp_path):
 
     write(tmp_path, [at("van", 9, 50, temp=4, customer="acme"), at("lorry", 9, 80, door="code 4711")])
     async with history_with(tmp_path, ["temp", "door"], limits=(limit("temp", where={"customer": "acme"}),)) as history:
-        assert (await history.past("temp", 99))["van"].measurements[-1].groups == ("temp of acme",)
-        assert (await history.past("door", 99))["lorry"].measurements[-1].state == "code 4711"
+        assert (await history.past("temp", 99))["van"].readings.measurements[-1].groups == ("temp of acme",)
+        assert (await history.past("door", 99))["lorry"].readings.measurements[-1].state == "code 4711"
     async with history_with(tmp_path, ["temp", "door"], limits=(limit("door"),)) as history:
-        assert (await history.past("temp", 99))["van"].measurements[-1].groups == ()
+        assert (await history.past("temp", 99))["van"].readings.measurements[-1].groups == ()
         assert (await history.past("door", 99), await latitudes(history, "lorry")) == ({}, [])
 
 

@@ -15,10 +15,11 @@ import pytest
 from playwright.async_api import expect
 
 from actors.services.web.console.devices import index as device_index
-from actors.services.web.console.devices import scanning
+from actors.services.web.console.devices import record, scanning
 from actors.services.web.history import index
 from actors.services.web.history.timelines import Selection, Timeline
-from actors.services.web.portal.positions import POSITION, ROLLOVER_S, TrackerClocks, fix_time_s
+from actors.services.web.portal.positions import POSITION
+from actors.services.web.portal.recency import ROLLOVER_S, DeviceClocks
 from cluster.helpers import log_once
 from cluster.output.rows import Row, table_of
 from cluster.readings.reading import ReadingColumns
@@ -106,7 +107,7 @@ async def test_a_customer_sees_its_own_positions_and_the_public_none_from_a_shar
         for number, one in enumerate(sent):
             await fleet.boss.publish(one | {"time": int(time.time()) - 60 + number}, valid_for=600, key=str(number))
         for user, wanted in (
-            ("boss", {"acme-1": 59, "city-1": 52, "city-2": 52}),
+            ("boss", {"acme-1": 51, "acme-1 (2)": 59, "city-1": 52, "city-2": 52}),
             ("acme", {"acme-1": 51}),
             ("portal", {"city-1": 52, "city-2": 52}),
             (None, {"city-1": 50}),
@@ -154,15 +155,16 @@ async def test_a_wrong_clock_or_a_backlog_does_not_hold_the_marker(tmp_path):
 
 
 def test_a_replay_of_the_year_of_the_rollover_keeps_its_dates():
-    clocks = TrackerClocks(ReadingColumns())
+    clocks = DeviceClocks(ReadingColumns())
     for hours in range(-48, 48):
         time_s = NOW - ROLLOVER_S + 3600 * hours
-        assert clocks.time_s("station", at("station", time_s, 40), NOW) == time_s
-    assert clocks.time_s("tracker", at("tracker", NOW - ROLLOVER_S - 5, 40), NOW) == NOW - 5
+        assert clocks.taken_s("station", at("station", time_s, 40), NOW) == time_s
+    assert clocks.taken_s("tracker", at("tracker", NOW - ROLLOVER_S - 5, 40), NOW) == NOW - 5
 
 
 def test_a_batch_from_the_future_keeps_its_order():
-    times = [round(1000 * fix_time_s(NOW + ahead_s, NOW)) for ahead_s in range(600, 900, 5)]
+    clocks = DeviceClocks(ReadingColumns())
+    times = [round(1000 * clocks.taken_s("van", {"time": NOW + ahead_s}, NOW)) for ahead_s in range(600, 900)]
     assert times == sorted(set(times))
 
 
@@ -188,14 +190,14 @@ def test_the_console_keeps_the_newest_position_in_any_order(tmp_path, seed):
 
 
 def test_a_device_record_of_the_last_release_has_its_last_coordinates():
-    former = device_index.Device("van", 9, values={"lat": (60, 9), "lon": (25, 9)})
-    record = msgspec.msgpack.encode(msgspec.to_builtins(former)[:-1])
-    assert msgspec.msgpack.decode(record, type=device_index.Device).position(ReadingColumns()) == (9, 9, 60, 25)
+    former = record.Device("van", 9, values={"lat": (60, 9), "lon": (25, 9)})
+    stored = msgspec.msgpack.encode(msgspec.to_builtins(former)[:16])
+    assert msgspec.msgpack.decode(stored, type=record.Device).position(ReadingColumns()) == (9, 9, 60, 25)
 
 
 def test_lost_fixes_that_an_earlier_release_has_stored_are_no_positions(tmp_path):
     lost, key = (5.3e-6, 1.07e-5), Timeline("position", "", "van")
-    assert device_index.Device("van", 9, fix=device_index.Fix(9, 9, *lost)).position(ReadingColumns()) is None
+    assert record.Device("van", 9, fix=record.Fix(9, 9, *lost)).position(ReadingColumns()) is None
     index.prepare(path := tmp_path / "index.sqlite", ["speed"])
     with index.transaction(path, writes=True) as history:
         history.timelines.add({key: {1: (60, 25), 2: lost, 3: (60, 25), 4: (61, 25), 5: (-90, -180)}}, 99)

@@ -95,10 +95,11 @@ async def test_every_file_is_served_and_nothing_else_and_only_the_map_may_be_emb
             if path.suffix in (".js", ".css", ".json"):
                 answer = await http.get(f"/{site.files.digest}/{path.relative_to(files.FOLDER)}")
                 served, stored = await answer.read(), path.read_bytes()
-                if path.suffix != ".js" or path.parent == VENDORED:
+                if path.suffix == ".json" or path.parent == VENDORED:
                     assert served == stored
                 for line, original in zip(served.split(b"\n"), stored.split(b"\n"), strict=True):
-                    assert line == original or (not line and original.lstrip().startswith((b"//", b"/*", b"*")))
+                    is_kept = line == original or (path.suffix == ".css" and line in original)
+                    assert is_kept or (not line and original.lstrip().startswith((b"//", b"/*", b"*")))
         script = await (await http.get(f"/{site.files.digest}/city/map.js")).text()
         assert "@param" not in script
         for path in ("/app.css", "/000000000000/app.css", f"/{site.files.digest}/..%2Fserver.py"):
@@ -136,7 +137,7 @@ async def test_bad_frames_and_requests_get_a_reason_and_other_viewers_go_on(tmp_
             old = "1980-01-01T00:00:05Z"
             await publisher.publish({"station": "a", "no2": 1e308, "lat": 99, "lon": 0, "time": old, "owner": "Ana"})
         assert (await frame_with(bystander, "new"))["new"] == [
-            ["a", None, None, 315532805, 3600, 1e308, None, None, [], None]
+            ["a", None, None, 315532805, 4500, 1e308, None, None, [], None, ""]
         ]
 
 

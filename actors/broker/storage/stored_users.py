@@ -20,9 +20,11 @@ from cluster.config import Config
 from cluster.errors import ConfigError
 from cluster.helpers.files import exists
 from cluster.helpers.text_files import read_text
+from cluster.users.customers import customer_attributes, device_keys_for
 from cluster.users.document import UsersDocument, users_from
 from cluster.users.missing import Listed, Memory
 from cluster.users.named_files import NamedFiles
+from cluster.users.permission import EVERYTHING_ALLOWED
 
 USERS = "users"
 WEB_SECRET = "web.secret"
@@ -190,6 +192,13 @@ def users_in_force(config: Config, reader: UsersReader | StoredUsersReader) -> U
     """Read the users as the cluster has them, which includes those who have been missing for less than a day."""
     document = reader.read()
     return in_force(listed_by(config, reader), document)
+
+
+def stored_device_keys(config: Config) -> tuple[str, ...]:
+    """Return the attributes that name a device for an operator, under the cluster's roles. Raises KittiwakeError."""
+    reader = users_reader(config)
+    roles = reader.read().roles.values() if reader.exists else ()
+    return device_keys_for(config, customer_attributes(roles), EVERYTHING_ALLOWED)
 
 
 def listed_by(config: Config, reader: UsersReader | StoredUsersReader) -> Memory:

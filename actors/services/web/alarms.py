@@ -70,13 +70,13 @@ class Alarms:
         async with self._slots:
             if query.hours:
                 for count, (series, bounds) in enumerate(covered.values(), 1):
-                    found += series.crossings(bounds, query.hours, self._portal.needed, stations.clock_s or 0)
+                    found += series.crossings(bounds, query.hours, self._portal.needed, stations.now_s)
                     if count % STATIONS_A_TURN == 0:
                         await asyncio.sleep(0)
             else:
                 by_name = {name: bounds for name, (_, bounds) in covered.items()}
                 try:
-                    stored = await self._history.crossings(area.quantity, by_name, stations.clock_s or 0, ALARMS_MAX)
+                    stored = await self._history.crossings(area.quantity, by_name, stations.now_s, ALARMS_MAX)
                 except sqlite3.Error as error:
                     return web.json_response({"error": f"the history cannot be read: {error}"}, status=503)
                 if stored is None:

@@ -158,8 +158,10 @@ class ConditionAlarms:
         counts = {"active_count": len(ranked), "severities": Counter(SEVERITIES[rank] for rank, _ in ranked)}
         drawn = {"zones": [(name, one.digest) for name, one in zones.items()]} if zones else {}
         offered = {"notifies": notifies} if notifies else {}
-        stations = list(worst.items())
-        return msgspec.json.encode({"state": self._state, **counts, "stations": stations, **drawn, **offered})
+        starts = self._active.starts.values()
+        silences = [(one.station, one.at_s) for one in starts if one.station and one.what == "silent"]
+        stations = {"stations": list(worst.items())} | ({"silent": silences} if silences else {})
+        return msgspec.json.encode({"state": self._state, **counts, **stations, **drawn, **offered})
 
     def _document(self, station: str | None = None) -> bytes:
         starts = [one for one in self._active.starts.values() if station in (None, one.station)]
@@ -306,19 +308,21 @@ def for_map(
 ) -> AlarmResult:
     """Add the station and the values that the map shows of a result, and remove the place from its key."""
     result = result._replace(key=printed_key(result.attributes(), coordinates))
-    station = one.attributes.get(columns.station)
-    is_key = station is not None and station in (one.per if isinstance(one.per, tuple) else (one.per,))
+    station = station_name(one.attributes.get(columns.station))
+    is_key = station in map(station_name, one.per if isinstance(one.per, tuple) else (one.per,))
     readings = readings_of(one.attributes, columns, one.time)
     values = tuple((each.quantity, each.value) for each in readings if each.quantity in quantities)
-    return result._replace(station=station_name(station) if is_key else None, values=values)
+    return result._replace(station=station if is_key else None, values=values)
 
 
 async def with_visible_place(result: AlarmResult, whereabouts: Whereabouts) -> AlarmResult:
     """Reduce the attributes of a result of `for_map` to the place that a visitor sees, on its map or on its phone.
 
-    If the visitor sees the place, the key gets its cell or coordinates back.
+    The station gets its name on that map. If the visitor sees the place, the key gets its cell or coordinates back.
     """
     attributes, history = result.attributes(), whereabouts.history
+    if result.station is not None:
+        result = result._replace(station=await whereabouts.station_of(attributes) or result.station)
     settings = history.config.web
     names_places = history.visitor.is_logged_in or result.condition in settings.zones
     if not (names_places and await whereabouts.shows(attributes)):

@@ -33,7 +33,6 @@ FRESH_S = 2.0  # how long the list of sources is cached
 WAIT_LIMIT_S = 5.0
 REQUESTS_MAX = 8
 """Maximum concurrent requests. Further requests get status 503."""
-OLD_S_MIN = 120  # a reading is current for twice its station's interval, but at least this long
 MARGIN_DEGREES = 0.002
 
 
@@ -88,7 +87,7 @@ class Coverage:
             Box(row.latitude, row.longitude, row.latitude, row.longitude)
             for row in stations.rows.values()
             if row.latitude is not None and row.longitude is not None
-            if (stations.clock_s or 0) - row.time_s <= max(2 * row.interval_s, OLD_S_MIN)
+            if row.name in stations.series and not stations.is_stale(stations.series[row.name])
         }
 
     def _visible_region(self, card: SourceCard, form: NormalForm) -> Box | None:

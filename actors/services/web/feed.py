@@ -68,6 +68,7 @@ class Feed:
         """Measured quantities (such as NO2) for which recent readings may have been missed."""
         self._last_warning = ""
         self._quantities_changed = asyncio.Event()
+        portal.customer_of = history.customer_of
         history.quantities.changed = self._offer_quantities
 
     def _offer_quantities(self) -> None:
@@ -124,6 +125,7 @@ class Feed:
                 self._history.clear_quantities()
 
     async def _follow(self) -> None:
+        await self._history.load_names()
         for quantity in self._portal.city:
             self._filling(quantity)
         task = asyncio.current_task()
@@ -268,6 +270,8 @@ class Feed:
             incomplete, self._incomplete = self._incomplete, set()
             await asyncio.sleep(HISTORY_LAG_S + self._history.extra_lag_s)
             idle = {one.quantity for one in self._portal.pictures if not self._portal.city[one.quantity].is_live}
+            if incomplete and not await self._history.becomes_current(HISTORY_LAG_S):
+                self._incomplete |= incomplete
             for quantity in incomplete | idle:
                 await asyncio.wait([self._filling(quantity)])
 
@@ -288,10 +292,8 @@ class Feed:
 
     async def _fill(self, quantity: str) -> None:
         for station, past in (await self._history.past(quantity, KEPT_HOURS * HOUR_S)).items():
-            if past.measurements:
-                self._portal.city[quantity].fill(station, past.measurements, past.times_s)
-            if past.fixes:
-                self._portal.positions.fill(station, past.fixes[-1:], [fix.time_s for fix in past.fixes])
+            self._portal.city[quantity].fill(station, past.readings)
+            self._portal.positions.fill(station, past.fixes)
         self._changed()
 
     def _warn(self, text: str) -> None:

@@ -18,6 +18,7 @@ from actors.broker.storage.stored_users import users_in_force, users_reader
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.messages import Users
+from cluster.users.customers import customer_attributes, device_keys_for
 from cluster.users.document import UsersDocument, encode
 from cluster.users.gate import DirectoryCheck, Gate, LoggedIn, LoginRefused, LoginRequest, PasswordCheck
 from cluster.users.permission import Permission
@@ -49,6 +50,8 @@ class KnownUsers:
     def __init__(self, config: Config) -> None:
         self.names: list[str] = []
         """The users that are listed in the file, as of the last call of `gate`."""
+        self.customers: tuple[str, ...] = ()
+        """The attributes by which the roles distinguish customers, likewise."""
         self.are_unknown = False
         """Whether nobody has access, because no version of the file could be read."""
         self._reader = users_reader(config, cached_document)
@@ -92,6 +95,10 @@ class KnownUsers:
                     self._is_locked_out, self.are_unknown = isinstance(error, StoreError), True
             self._checked_s = time.monotonic()
         return self._gate
+
+    def device_keys(self, permission: Permission) -> tuple[str, ...]:
+        """Return the attributes that distinguish the devices whose readings a user may receive."""
+        return device_keys_for(self._config, self.customers, permission)
 
     async def log_in(self, gate: Gate, request: LoginRequest) -> LoggedIn | LoginRefused:
         """Authenticate a login, running its slow check if it needs one. A refusal is logged, and takes REFUSAL_S."""
@@ -140,6 +147,7 @@ class KnownUsers:
     def _install(self, document: UsersDocument) -> None:
         self._gate.install(Users(self._gate.version + 1, encode(document)))
         self.names, self.are_unknown = list(document.users), False
+        self.customers = customer_attributes(document.roles.values())
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,8 +166,8 @@ class Visitor:
     async def changes(self, also: Callable[[], object] = lambda: None) -> AsyncIterator[None]:
         """Yield once at the start, and again whenever the user's permission to receive or to read the past changes.
 
-        A cluster's first user is such a change too. Each change yields twice, because the cluster may apply the users
-        file later than this process does.
+        A cluster's first user is such a change too, and so are other `device_keys`. Each change yields twice, because
+        the cluster may apply the users file later than this process does.
 
         Args:
             also: Returns another value whose changes count.
@@ -167,7 +175,9 @@ class Visitor:
 
         async def terms() -> object:
             permission = await self.permission(POLL_S / 2)
-            return also(), None if permission is None else (permission.user, permission.receives, permission.past)
+            if permission is None:
+                return also()
+            return also(), permission.user, permission.receives, permission.past, self.users.device_keys(permission)
 
         known = await terms()
         yield

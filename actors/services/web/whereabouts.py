@@ -16,6 +16,7 @@ from actors.services.web.portal.positions import POSITION, position_in, shows_po
 from actors.services.web.portal.series import Measurement, StationSeries
 from actors.services.web.portal.stations import Stations
 from actors.services.web.users import POLL_S
+from cluster.payloads.device_messages import station_name
 from cluster.wire.results import reserved_names
 
 
@@ -30,11 +31,18 @@ class Whereabouts:
         self.history = history
         self._city = city
 
+    async def station_of(self, result: Mapping[str, Any]) -> str | None:
+        """Return the name on the visitor's map of the station in a result."""
+        await self.history.load_names()
+        extractor = self.history.extractor
+        station = station_name(result.get(extractor.columns.station))
+        return station and extractor.namesakes.name_in_result(station, result)
+
     async def shows(self, result: Mapping[str, Any], retained: Sequence[Extract] = ()) -> bool:
         """Return whether the visitor sees the position in a result that it may receive."""
         visitor, extractor, scope = self.history.visitor, self.history.extractor, self.history.position_scope
         reading = {name: value for name, value in result.items() if name not in reserved_names("")}
-        station = extractor.station_of(reading)
+        station = await self.station_of(reading)
         if station is None or position_in(reading, extractor.columns) is None:
             return False  # no map has this position, whatever the scope
         if not visitor.is_logged_in:

@@ -61,7 +61,8 @@ def erase(devices: tuple[str, ...], file: TextIO | None, config_path: str | None
     config = chosen_config(config_path)
     if config.output.path is None:
         raise CommandFailure("output.path is not set, so there is no matched output in which to record an erasure")
-    request = ErasureRequest(_device_names(devices, file), keys or _default_keys(config), time.time_ns() // 1000)
+    names = _device_names(devices, file)
+    request = ErasureRequest(names, keys or _default_keys(config, names), time.time_ns() // 1000)
     own_tables = _own_tables(config)
     with closing(open_storage(config)) as storage:
         check_there(storage.disk)
@@ -102,9 +103,15 @@ def _device_names(arguments: tuple[str, ...], file: TextIO | None) -> tuple[str,
     return names
 
 
-def _default_keys(config: Config) -> tuple[str, ...]:
+def _default_keys(config: Config, names: tuple[str, ...]) -> tuple[str, ...]:
+    from actors.broker.storage.stored_users import stored_device_keys
+
     if (keys := config.erasure_keys) is None:
         raise CommandFailure("the tables have different keys; choose one with --key")
+    compound = [name for name in names if name.count(", ") >= len(keys)]
+    if compound and len(listed := stored_device_keys(config)) > len(keys):
+        choices = [" ".join(f"--key {key}" for key in one) for one in (listed, keys)]
+        raise CommandFailure(f"if {compound[0]!r} begins with a customer, add {choices[0]}; otherwise add {choices[1]}")
     return keys
 
 

@@ -137,7 +137,9 @@ async def test_a_replay_of_a_whole_message_reaches_only_a_role_that_permits_all_
             assert [one.content async for one in await client.subscribe("true", since="1h", before="now")] == [own]
     log = open_log(tmp_path / "output")
     [slot] = log.slots()
-    permitted = Directory(config_from({}), Permission("ana", "ana", Role(receive="id == 'a'")), None, None).permitted
+    permitted = Directory(
+        config_from({}), Permission("ana", "ana", Role(receive="id == 'a'")), (), None, None
+    ).permitted
     assert sum(map(len, scanning.readings_in(log, slot, range(2), permitted, ["id"]))) == 1, "the console's rows"
 
 

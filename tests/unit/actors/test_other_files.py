@@ -9,7 +9,7 @@ import pytest
 
 from actors.broker.storage.recording import Recorder
 from actors.broker.storage.session_store import delete_sessions
-from actors.services.web.console.devices import screen
+from actors.services.web.console.devices import directory
 from actors.tools.demo import proof
 from cluster.config import Config, config_from
 from cluster.errors import KittiwakeError
@@ -47,9 +47,9 @@ def test_replacing_a_file_deletes_only_its_drafts(tmp_path):
 
 def test_the_console_deletes_only_its_indexes(tmp_path):
     config = Config(data_directory=str(tmp_path))
-    old_files(screen.folder_of(config), "0123456789abcdef.sqlite", "copy.sqlite")
-    asyncio.run(screen.DevicesScreen._tidy(MagicMock(_config=config)))
-    assert os.listdir(screen.folder_of(config)) == ["copy.sqlite"]
+    old_files(directory.folder_of(config), "0123456789abcdef.sqlite", "copy.sqlite")
+    asyncio.run(directory.Directories(config, None).tidy())
+    assert os.listdir(directory.folder_of(config)) == ["copy.sqlite"]
 
 
 def test_the_demos_report_keeps_an_earlier_output(tmp_path):

@@ -119,7 +119,9 @@ class Readings(msgspec.Struct):
     """Readings, oldest first."""
 
     readings: list[Reading]
-    warning: Annotated[str, Meta(description="With `current`: why there was no device to test.")] = ""
+    warning: Annotated[
+        str, Meta(description="With `current`: why there was no device to test, or what may be missing.")
+    ] = ""
 
 
 class HttpError(Exception):

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from actors.services.web.api.current import DeviceStates
+from actors.services.web.api.current import DeviceStates, device_of
 from actors.services.web.api.forms import (
     EventsParameters,
     HttpError,
@@ -32,6 +32,8 @@ from actors.services.web.api.forms import (
 )
 from actors.services.web.api.logins import Caller, Logins
 from actors.services.web.bodies import list_response
+from actors.services.web.console.devices.directory import Directories
+from actors.services.web.console.devices.record import NAME_CHARACTERS
 from cluster.client import Client, Notification, Subscription
 from cluster.client.filters import has_rule
 from cluster.config import Config
@@ -42,6 +44,7 @@ from cluster.language import F
 from cluster.language.filter import read_filter
 from cluster.language.inputs import tree_inputs
 from cluster.language.replay_clauses import NOW, Past, past_of, split_past, with_past
+from cluster.payloads.device_messages import listed_name
 from cluster.quota import Quota
 from cluster.readings.reading import ReadingColumns
 from cluster.users.names import HTTP_PREFIX
@@ -54,6 +57,9 @@ POLL_S = 1.0
 WRITE_S = 60.0
 """A stream is closed if its caller reads nothing for this long."""
 LATEST_S = 60.0
+DIRECTORY_WAIT_S = 10.0
+"""How long `current` waits for the index of devices to catch up with the matched output."""
+BEHIND: Final = "the stored readings are still being read, so a newer reading that is not retained may be missing"
 DEVICES_MAX = 100_000
 """Maximum number of devices whose states one request with `current` holds."""
 OVERLAP_S: Final = 60
@@ -76,7 +82,10 @@ class _IssuedTicket:
 class Receiving:
     """The handlers of the subscribing routes. `connect` takes the arguments of `local_client`."""
 
-    def __init__(self, config: Config, logins: Logins, connect: Callable[..., Client]) -> None:
+    def __init__(
+        self, config: Config, logins: Logins, connect: Callable[..., Client], directories: Directories
+    ) -> None:
+        self._directories, self._has_output = directories, config.output.path is not None
         self._settings, self._filter_limits = config.web, config.filter_limits
         self._logins = logins
         self._connect = connect
@@ -107,37 +116,62 @@ class Receiving:
             raise HttpError(400, "parameter", "since needs per, the attribute that names a device")
         if given.partial and given.since is None:
             raise HttpError(400, "parameter", "partial needs since")
+        await self._directories.users.gate(POLL_S)
+        *customers, _ = self._directories.users.device_keys(caller.permission)
         try:
             async with self._client_of(caller) as client, asyncio.timeout(LATEST_S):
-                found = await (self._current(client, caller, given) if given.current else _last_matches(client, given))
+                if given.current:
+                    found = await self._current(client, caller, given, customers)
+                else:
+                    found = Readings(await _last_matches(client, given, customers))
         except TimeoutError:
             raise HttpError(504, "timeout", f"the search took more than {LATEST_S:g} s; narrow it") from None
-        if found is None:
-            response = web.Response(body=_encode(Readings([], _no_devices(given))), content_type="application/json")
-        else:
-            response = await list_response(sorted(found, key=lambda one: one.time), lambda one: one, b'{"readings":%b}')
+        # `list_response` would take a percent sign for a placeholder.
+        warning = b',"warning":' + _encode(found.warning).replace(b"%", rb"\u0025") if found.warning else b""
+        readings = sorted(found.readings, key=lambda one: one.time)
+        response = await list_response(readings, lambda one: one, b'{"readings":%b' + warning + b"}")
         response.headers["Cache-Control"] = "no-store"
         return response
 
-    async def _current(self, client: Client, caller: Caller, given: LatestParameters) -> list[Reading] | None:
-        """Return the matching states, or None without any device. The cluster applies the role to the readings."""
+    async def _current(self, client: Client, caller: Caller, given: LatestParameters, customers: list[str]) -> Readings:
+        """Return the matching states. The cluster applies the role to the readings."""
         if given.per is None:
             raise HttpError(400, "parameter", "current needs per, the attribute that names a device")
         filter = read_filter(given.filter, caller.permission.filter_limits(self._filter_limits))
         if NAME_ATTRIBUTE in tree_inputs(filter.tree):
             raise HttpError(400, "filter", "current tests readings; a condition's retained results are always current")
         columns = ReadingColumns(**msgspec.structs.asdict(self._settings.readings))
-        states, found = DeviceStates(filter, given.per, columns), []
+        states, found = DeviceStates(filter, given.per, customers, columns), []
         async for batch in _batches(client, str(F[given.per].exists()), given):
             async for one in in_turns(batch):
-                states.add(one)
+                states.add(_reading(one))
             if len(states.devices) > DEVICES_MAX:
                 raise HttpError(422, "limit", f"current tests at most {DEVICES_MAX:,} devices; shorten since")
+        if not states.devices:
+            return Readings([], _no_devices(given))
+        is_complete = given.since is not None or await self._add_stored(states, caller)
         async for device in in_turns(states.devices):
             if match := states.matching(device):
-                found.append(msgspec.structs.replace(_reading(match[0]), attributes=match[1]))
+                found.append(match)
                 _check_count(len(found), given)
-        return found if states.devices else None
+        return Readings(found, "" if is_complete else BEHIND)
+
+    async def _add_stored(self, states: DeviceStates, caller: Caller) -> bool:
+        """Update the devices with the readings that were not retained, and return whether all of those are known."""
+        if not (self._has_output and caller.permission.past_us):
+            return True
+        try:
+            directory = await self._directories.of(caller.permission)
+            readings = map(states.newest, states.devices)
+            names = {listed_name(one.attributes, directory.keys, one.publisher) async for one in in_turns(readings)}
+            is_complete = await directory.catch_up(DIRECTORY_WAIT_S)
+            records = await directory.read(lambda index: [index.device(name[:NAME_CHARACTERS]) for name in names])
+        except KittiwakeError, OSError:  # the retained readings must be answered without the output too
+            return False
+        since_s = time.time() - caller.permission.past_us / 1e6
+        async for record in in_turns(filter(None, records)):
+            states.update(record, since_s)
+        return is_complete
 
     async def events(
         self, request: web.Request, caller: Caller, given: EventsParameters, _: bytes
@@ -234,15 +268,13 @@ async def _batches(client: Client, filter: str, given: LatestParameters) -> Asyn
             yield batch
 
 
-async def _last_matches(client: Client, given: LatestParameters) -> list[Reading]:
+async def _last_matches(client: Client, given: LatestParameters, customers: list[str]) -> list[Reading]:
     """Return the readings that match, or with `per` the last accepted match of each device."""
     newest: dict[object, Notification] = {}
     async for batch in _batches(client, given.filter, given):
         for one in batch:
-            value = None if given.per is None else one.attributes.get(given.per)
-            # True and 1 must be different keys.
-            key = one if given.per is None else (value, isinstance(value, bool))
-            if (given.per is None or value is not None) and one.time >= newest.get(key, one).time:
+            key = one if given.per is None else device_of(one.attributes, given.per, customers)
+            if key is not None and one.time >= newest.get(key, one).time:
                 newest[key] = one
         _check_count(len(newest), given)
     return [_reading(one) async for one in in_turns(newest.values())]

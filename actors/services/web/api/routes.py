@@ -20,6 +20,8 @@ from actors.services.web.api.openapi import EVENT_STREAM, Route, openapi_documen
 from actors.services.web.api.publishing import Publishing
 from actors.services.web.api.receiving import Receiving, failed_stream
 from actors.services.web.bodies import Bodies
+from actors.services.web.console.devices.directory import Directories
+from actors.services.web.console.routes import DIRECTORIES
 from actors.services.web.guard import visitor_address
 from actors.services.web.site import Site
 from cluster.errors import ConnectionLostError, FilterNotPermittedError, KittiwakeError
@@ -111,7 +113,7 @@ _Handler = Callable[[web.Request, Caller, Any, bytes], Awaitable[Any]]
 
 def install(app: web.Application, site: Site) -> None:
     """Add the routes under `/v1/`."""
-    api = _Api(site)
+    api = _Api(site, app[DIRECTORIES])
     document = msgspec.json.encode(openapi_document(ROUTES))
 
     async def describe(_: web.Request) -> web.Response:
@@ -132,12 +134,12 @@ def install(app: web.Application, site: Site) -> None:
 
 
 class _Api:
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, directories: Directories) -> None:
         self._settings = site.config.web
         self._logins = Logins(site.config)
         self._clients = PublishingClients(site.connect)
         self._publishing = Publishing(site.config, self._clients)
-        self._receiving = Receiving(site.config, self._logins, site.connect)
+        self._receiving = Receiving(site.config, self._logins, site.connect, directories)
         self._bodies = Bodies()
 
     async def running(self, _: web.Application) -> AsyncIterator[None]:

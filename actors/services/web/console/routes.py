@@ -28,6 +28,7 @@ from actors.services.web.console.access import Access, Caller, Forbidden, Unavai
 from actors.services.web.console.alarms import AlarmsScreen
 from actors.services.web.console.clients import ClientsScreen
 from actors.services.web.console.devices import DevicesScreen
+from actors.services.web.console.devices.directory import Directories
 from actors.services.web.console.health import HealthScreen
 from actors.services.web.console.publications import SeenPublication, read_row
 from actors.services.web.console.requests import Body, Name, Route, body_of, require_operator
@@ -53,6 +54,8 @@ PENDING_MAX = 100
 SLOW_S = 1.0
 """The login is checked again before an answer that has taken this long is sent."""
 TOKEN_HEADER: Final = "X-Kittiwake-Token"
+DIRECTORIES: Final = web.AppKey("directories", Directories)
+"""The indexes of devices, which the HTTP API uses too."""
 NO_STORE: Final = {"Cache-Control": "no-store"}
 
 
@@ -84,6 +87,7 @@ def install(app: web.Application, site: Site, records: SessionRecords) -> None:
     if site.local:
         access = Access(site, records)
         console, app[CONSOLE_SESSIONS] = _Console(site, access), access.sessions
+        app[DIRECTORIES] = console.directories
         app.cleanup_ctx.append(console.running)
         app.router.add_get("/cluster", console.page)
         app.router.add_post("/cluster/{name}", console.answer)
@@ -106,6 +110,7 @@ class _Console:
         self._listeners = asyncio.Semaphore(LISTENERS_MAX)
         self._pending: Counter[str] = Counter()
         self._devices = DevicesScreen(site, watch, lambda caller: self._alarms.by_device(caller))
+        self.directories = self._devices.directories
         self._alarms: AlarmsScreen = AlarmsScreen(site, watch, self._devices)
         self._routes = {
             "about": Route(self._about, for_all=True),
@@ -154,7 +159,7 @@ class _Console:
             if name == "listen":
                 return await self._listen(request, caller)
             if name == "status":  # every open screen polls it
-                self._devices.keep_current(caller)
+                await self._devices.keep_current(caller)
             if name not in self._routes:
                 raise web.HTTPNotFound(text=f"the console has no request {name[:100]!r}")
             return _json(await self._serve(self._routes[name], request, caller))

@@ -6,6 +6,7 @@
     devices    tracks, changes of states, and readings that crossed a limit
     follower   fills the index with the readings that visitors may see, and queries it
     erasing    deletes erased devices from this index and from the console's
+    names      the stored names of different customers' stations
     owners     the devices that share a station, of which an erasure must keep the others
     parts      the names and ids of those devices' hidden rows
     thinning   downsamples a time range to at most 2,000 points

@@ -2,15 +2,17 @@
 
 import heapq
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
 from actors.services.web.history.index import DAY_MS, HOUR_MS, HistoryIndex, hour_end
 from actors.services.web.history.thinning import POINTS_MAX
-from actors.services.web.history.timelines import Report, Timeline
+from actors.services.web.history.timelines import LATEST_MS, Report, Selection, Timeline
 from actors.services.web.history.tracks import Offer, Tracks
 from actors.services.web.portal.positions import POSITION
-from actors.services.web.portal.series import ALARM_HOURS, RECENT_TIMES, Bounds, Crossing, Measurement
+from actors.services.web.portal.recency import BEAT_S, BEATS
+from actors.services.web.portal.series import ALARM_HOURS, Bounds, Crossing, Measurement, StoredReadings
 from cluster.language.geo import is_position
 
 TRACK_MS: Final = DAY_MS
@@ -18,13 +20,12 @@ TRACK_MS: Final = DAY_MS
 
 
 class StationPast(NamedTuple):
-    """A station's stored measurements of one quantity, oldest first. Some may be hourly means."""
+    """What the history has of a station."""
 
-    measurements: list[Measurement]
-    times_s: list[float]
-    """The times of the last few single readings."""
-    fixes: list[Measurement]
-    """The last few positions, from whichever readings."""
+    readings: StoredReadings
+    """Those of one quantity."""
+    fixes: StoredReadings
+    """The last positions, from whichever readings."""
 
 
 class Track(NamedTuple):
@@ -36,33 +37,50 @@ class Track(NamedTuple):
 
 def past_of(index: HistoryIndex, quantity: str, span_ms: int, most: int, offer: Offer) -> dict[str, StationPast]:
     """Return each station's recent readings (see `HistoryIndex.recent`), its newest state, and its last positions."""
-    timelines = index.timelines
-    pasts: defaultdict[str, StationPast] = defaultdict(lambda: StationPast([], [], []))
+    timelines, indexed_s = index.timelines, index.indexed_s()
+    pasts: defaultdict[str, StationPast] = defaultdict(
+        lambda: StationPast(StoredReadings([], [], indexed_s), StoredReadings([], [], indexed_s))
+    )
     for station, _, value, time_s, latitude, longitude in index.recent(quantity, span_ms, most):
         place = (latitude, longitude) if is_position(latitude, longitude) else (None, None)
-        pasts[station or ""].measurements.append(Measurement(time_s, value, *place))
-    for station, (measurements, times_s, _) in pasts.items():
-        times_s += [time_ms / 1000 for time_ms in index.last_times(station, quantity, RECENT_TIMES)]
+        pasts[station or ""].readings.measurements.append(Measurement(time_s, value, *place))
+    for station, ((measurements, times_s, _), _) in pasts.items():
+        times_s += _last_times(partial(index.last_times, index.series(station, quantity)))
         for _, groups in timelines.newest(Timeline("groups", quantity, station)):
             current = tuple(name for name in groups if name in offer.groups.get(quantity, ()))
             measurements[-1] = measurements[-1]._replace(groups=current)
     for station in timelines.stations("state", quantity) if quantity in offer.states else ():
-        if reports := timelines.newest(Timeline("state", quantity, station), RECENT_TIMES):
-            (time_ms, state), (measurements, times_s, _) = reports[-1], pasts[station]
-            times_s += [report.time_ms / 1000 for report in reports]
+        for time_ms, state in timelines.newest(key := Timeline("state", quantity, station)):
+            measurements, times_s, _ = pasts[station].readings
+            times_s += _last_times(partial(_report_times, index, [Selection(key)]))
             if not measurements or measurements[-1].time_s < time_ms / 1000:
                 measurements.append(Measurement(time_ms / 1000, 0, None, None, state))
     tracks = Tracks(index, offer)
     for station in tracks.stations() if quantity == POSITION else list(pasts):
-        if fixes := fixes_of(index, tracks, station):
-            pasts[station].fixes.extend(fixes)
+        visible = tracks.visible(station)
+        if fixes := fixes_of(index, visible):
+            pasts[station].fixes.measurements.extend(fixes)
+            pasts[station].fixes.times_s.extend(_last_times(partial(_report_times, index, visible)))
     return pasts
 
 
-def fixes_of(index: HistoryIndex, tracks: Tracks, station: str) -> list[Measurement]:
-    """Return the last few positions of a station that the visitor sees, oldest first."""
-    reports = index.timelines.newest_of(tracks.visible(station), RECENT_TIMES)
-    return [Measurement.of_fix(time_ms / 1000, *place) for time_ms, place in reports]
+def _last_times(newest_ms: Callable[[int, int], list[int]]) -> list[float]:
+    """Return some times from each of a station's last BEATS, given a query for `count` times up to `until_ms`."""
+    beat_ms, found = BEAT_S * 1000, list[int]()
+    until_ms = LATEST_MS
+    while len({one // beat_ms for one in found}) < BEATS and (earlier := newest_ms(BEATS, until_ms)):
+        found += earlier
+        until_ms = min(earlier) // beat_ms * beat_ms - 1  # skip the rest of that beat
+    return [time_ms / 1000 for time_ms in found]
+
+
+def _report_times(index: HistoryIndex, selections: list[Selection], count: int, until_ms: int) -> list[int]:
+    return [report.time_ms for report in index.timelines.newest_of(selections, count, until_ms)]
+
+
+def fixes_of(index: HistoryIndex, visible: list[Selection]) -> list[Measurement]:
+    """Return the newest of these positions, if there is one."""
+    return [Measurement.of_fix(time_ms / 1000, *place) for time_ms, place in index.timelines.newest_of(visible, 1)]
 
 
 def changes_of(index: HistoryIndex, station: str, quantity: str, days: int, until_ms: int | None) -> list[Report]:

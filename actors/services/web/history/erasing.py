@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from actors.services.web.history.index import HistoryIndex, OutputPosition
+from actors.services.web.history.names import StoredNames, shared_name
 from actors.services.web.history.owners import Owners
+from actors.services.web.portal.namesakes import Namesakes
 from cluster.conditions.publication import restricted_attributes
 from cluster.messages.erasures import ErasureRequest
 from cluster.users.permission import Permission
@@ -51,28 +53,41 @@ def _rewound(output: Log, positions: Mapping[int, OutputPosition], after_us: int
             yield min(later), slot
 
 
-def delete_stations(index: HistoryIndex, attribute: str, permission: Permission, request: ErasureRequest) -> int | None:
+def delete_stations(
+    index: HistoryIndex, attribute: str, permission: Permission, namesakes: Namesakes, request: ErasureRequest
+) -> int | None:
     """Delete a request's devices from a history that is stored by `attribute`; see `apply_erasures`."""
     if attribute not in request.keys:
         return None
-    if request.keys == (attribute,):
-        return request.until_us if Owners(index).erase(request.devices, request.devices, request.keys) else None
-    # Readings without a known owner are deleted too, so all that the output still has is read again.
-    stations = [station for name in request.devices if (station := _station_of(name, request, attribute, permission))]
-    return 0 if Owners(index).erase(stations, request.devices, request.keys) else None
+    names = StoredNames(index)
+    keys = names.keys
+    devices = [
+        (values[attribute], namesakes.customer_in(values) if keys and set(keys) <= set(request.keys) else None)
+        for name in request.devices
+        if (values := _values_of(name, request, attribute, permission))
+    ]
+    stations = [name for device in devices for name in names.holding(*device)]
+    had_any = Owners(index).erase(stations, request.devices, request.keys)
+    had_any |= index.delete([shared_name(station) for station, _ in devices])
+    if set(request.keys) <= {*keys, attribute}:  # otherwise the station's other devices keep its name
+        namesakes.remove([name for device in devices for name in names.delete(*device)])
+    if not had_any:
+        return None
+    # With several keys, readings without a known owner are deleted too, so all that the output still has is read again.
+    return request.until_us if request.keys == (attribute,) else 0
 
 
-def _station_of(name: str, request: ErasureRequest, attribute: str, permission: Permission) -> str | None:
-    """Return the station that an erased device's name refers to, such as "m7" for "acme, m7".
+def _values_of(name: str, request: ErasureRequest, attribute: str, permission: Permission) -> dict[str, str]:
+    """Return the attribute values in an erased device's name, such as its customer and station for "acme, m7".
 
-    Return None if the name lacks `attribute`, or if `permission` does not allow receiving that device's readings.
+    Return {} if the name lacks `attribute`, or if `permission` does not allow receiving that device's readings.
     """
     parts = name.split(", ", len(request.keys) - 1)
     if len(parts) < len(request.keys):
-        return parts[-1] if attribute == request.keys[-1] else None
+        return {attribute: parts[-1]} if attribute == request.keys[-1] else {}
     values = dict(zip(request.keys, parts, strict=True))
     if not permission.unrestricted_receive and restricted_attributes(permission.receives) <= values.keys():
         numbers = {key: int(text) if text.isdecimal() and len(text) < 19 else text for key, text in values.items()}
         if not any(permission.admits(msgspec.msgpack.encode(one)) for one in (values, numbers)):
-            return None
-    return values[attribute]
+            return {}
+    return values

@@ -43,13 +43,15 @@ from actors.services.web.history.index import (
     prepare,
     transaction,
 )
+from actors.services.web.history.names import StoredNames
 from actors.services.web.history.owners import Owners
 from actors.services.web.history.parts import STATION_CHARACTERS, part_name
 from actors.services.web.history.thinning import Chart, chart_of
 from actors.services.web.history.timelines import Report, Timeline
-from actors.services.web.history.tracks import Offer, Tracks, offer_name
+from actors.services.web.history.tracks import Offer, Tracks, offer_name, rivals
 from actors.services.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in, open_output, tables_of
 from actors.services.web.portal.extraction import Extract, Extractor
+from actors.services.web.portal.namesakes import Namesake, Namesakes
 from actors.services.web.portal.positions import Scope, Source, shows_position
 from actors.services.web.portal.quantities import Quantities
 from actors.services.web.portal.series import Bounds, Crossing, Measurement
@@ -60,7 +62,7 @@ from cluster.helpers.files import exists, stamp_of
 from cluster.helpers.log_once import warn_once
 from cluster.helpers.turns import in_turns
 from cluster.output.erasures import NO_ERASURES
-from cluster.payloads.erasures import listed_name
+from cluster.payloads.device_messages import listed_name
 from cluster.payloads.reading_time import EDGE_TIME
 from cluster.readings.limits import Limits
 from cluster.readings.reading import ReadingColumns
@@ -98,6 +100,8 @@ _COLUMNS: Final = ["publisher", "time_accepted", "time_published", *ATTRIBUTE_CO
 DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _writing: weakref.WeakValueDictionary[Path, asyncio.Lock] = weakref.WeakValueDictionary()
 """A lock for each index file, because users with the same permission share a file."""
+_namesakes: weakref.WeakValueDictionary[tuple[Path, tuple[str, ...]], Namesakes] = weakref.WeakValueDictionary()
+"""They also share its names, by the attributes that name a customer."""
 
 
 @dataclass(slots=True)
@@ -110,6 +114,8 @@ class _Additions:
     """The states, positions and groups."""
     owners: defaultdict[str, dict[str, str]] = field(default_factory=lambda: defaultdict(dict))
     """The names of the parts, by station and device."""
+    namesakes: dict[str, int] = field(default_factory=dict)
+    """For each station with namesakes, when the first of their readings was accepted."""
 
     def part_of(self, station: str, device: str) -> str:
         parts = self.owners[station]
@@ -119,11 +125,16 @@ class _Additions:
 
     def save(self, index: HistoryIndex, owner_keys: tuple[str, ...], raw_days: int) -> int:
         """Add them to an index, and return how many values were skipped because it is full."""
-        owners = Owners(index)
+        names, owners = StoredNames(index), Owners(index)
+        mixed_until_us = names.mixed_until_us
+        names.mark_mixed([station for station, first_us in self.namesakes.items() if first_us <= mixed_until_us])
         owners.use_keys(owner_keys)
         needless = owners.record(self.owners)
         readings = {key: new for key, new in self.readings.items() if key[0] not in needless}
         reports = {key: values for key, values in self.reports.items() if key.station not in needless}
+        for key, values in reports.items():
+            for rival in rivals(key):
+                index.timelines.remove(rival, values)
         return index.add(readings, raw_days) + index.timelines.add(reports, raw_days * DAY_MS)
 
 
@@ -153,7 +164,7 @@ class History:
         self._poll_wanted = asyncio.Event()
         self._next_poll: asyncio.Future[bool] | None = None  # whether it succeeds, if a request waits for it
         self.erasure_steps = 0
-        """Grows whenever erased devices have left the index or the cluster, so that copies must be discarded."""
+        """Grows whenever readings have been deleted from the index or the cluster, so that copies must be discarded."""
         self._noticed: tuple[str, list[str]] | None = None
         """The digest of the erasures and the names of the delivered ones, as of the last poll."""
         self._applied: tuple[Path, str] | None = None  # an index, and the digest of the erasures that it has applied
@@ -167,6 +178,7 @@ class History:
         self._indexer = self.extractor if indexed is None else Extractor(self._columns, indexed, limits)
         self.visitor = visitor
         self._prepared: tuple[Path, list[str]] | None = None
+        self._named_by: tuple[Path, tuple[str, ...]] | None = None  # the key of the extractors' entry in `_namesakes`
         self._positions: tuple[object, dict[int, OutputPosition]] = None, {}
         """The state of the index file when its positions were last read, and those positions."""
         self._reader = ThreadPoolExecutor(1, "history")
@@ -203,6 +215,28 @@ class History:
             warn_once(HIDES_POSITIONS % scope)
         return is_shown
 
+    async def load_names(self) -> None:
+        """Make `extractor` name the stations as the history does, under today's roles."""
+        if (permission := await self.visitor.permission(POLL_S)) is not None:
+            await self._load_names(permission)
+
+    async def _load_names(self, permission: Permission) -> None:
+        *customers, _ = self.visitor.users.device_keys(permission)
+        path, keys = self._path(permission), tuple(one for one in customers if one != self._columns.station)
+        if (path, keys) == self._named_by:
+            return
+        stored: list[Namesake] = []
+        if keys and exists(path):
+            with contextlib.suppress(sqlite3.Error):  # `catch_up` reports it, or rebuilds the index
+                stored = await asyncio.to_thread(_run, path, lambda index: StoredNames(index).load(keys))
+        namesakes = _namesakes.setdefault((path, keys), Namesakes(keys, stored))
+        self.extractor.namesakes = self._indexer.namesakes = namesakes
+        self._named_by = path, keys
+
+    def customer_of(self, station: str) -> str:
+        """Return a station's customer, or "" if the visitor has no need or no right to know it."""
+        return self.extractor.namesakes.customer_of(station) if self.visitor.is_logged_in else ""
+
     # Queries -----------------------------------------------------------------------------------------------------
 
     async def chart(self, station: str, quantity: str, days: int, until_ms: int | None = None) -> Chart:
@@ -221,9 +255,9 @@ class History:
         return bool(await self._try_read(lambda index: Tracks(index, offer).is_known(station)))
 
     async def fixes(self, station: str) -> list[Measurement]:
-        """Return the last few visible positions of a station, or nothing if the index is unreadable."""
+        """Return the newest visible position of a station, or nothing if there is none or the index is unreadable."""
         offer = self.offer
-        return await self._try_read(lambda index: fixes_of(index, Tracks(index, offer), station)) or []
+        return await self._try_read(lambda index: fixes_of(index, Tracks(index, offer).visible(station))) or []
 
     async def changes(self, station: str, quantity: str, days: int, until_ms: int | None = None) -> list[Report]:
         """Return the changes of a boolean or text state; see `changes_of`. Raises sqlite3.Error."""
@@ -277,7 +311,7 @@ class History:
             self._applied = path, NO_ERASURES.digest
         elif await asyncio.to_thread(_run, path, lambda index: unapplied(index.database, output)):
             async with _writing.setdefault(path, asyncio.Lock()):
-                await self._prepare(path)
+                await self._prepare(path, permission)
                 await self._erase(output, path, permission)
 
     async def permission(self) -> Permission | None:
@@ -360,9 +394,8 @@ class History:
     async def _erase(self, output: Log, path: Path, permission: Permission) -> None:
         def erase() -> None:
             with transaction(path, writes=True) as index:
-                apply_erasures(
-                    index.database, output, partial(delete_stations, index, self._columns.station, permission)
-                )
+                delete = partial(delete_stations, index, self._columns.station, permission, self._indexer.namesakes)
+                apply_erasures(index.database, output, delete)
 
         if (wanted := (path, output.erasures.digest)) != self._applied and output.erasures.requests:
             await asyncio.to_thread(erase)
@@ -375,16 +408,20 @@ class History:
             self.erasure_steps += 1
         self._noticed = progress
 
-    async def _prepare(self, path: Path) -> None:
+    async def _prepare(self, path: Path, permission: Permission) -> None:
+        await self._load_names(permission)
+        namesakes = self._indexer.namesakes
         if (wanted := (path, self._indexed_names())) != self._prepared or not exists(path):
             # Run on the query thread, so that no query sees a file without tables.
             await asyncio.get_running_loop().run_in_executor(self._reader, prepare, *wanted)
+            await asyncio.to_thread(_write, path, lambda index: StoredNames(index).use_keys(namesakes.keys))
+            namesakes.unsaved.update(namesakes.by_name)  # the file may be a new one
             self._prepared, self._positions = wanted, (None, {})
             self._applied = None
 
     async def _index_next_rows(self, output: Log, path: Path, permission: Permission) -> bool:
         """Index the next rows of each exit point's log, and return whether more remain."""
-        await self._prepare(path)
+        await self._prepare(path, permission)
         await self._erase(output, path, permission)
         self._notice_erasures(output)
         # Each opening of the index writes SQLite's shared-memory file, so a poll without news leaves it closed.
@@ -402,13 +439,25 @@ class History:
         for slot, offsets in unread.items():
             self._added_s = time.monotonic()
             await self._index_rows(output, slot, offsets[:STEP_ROWS], path, permission)
-        return any(len(offsets) > STEP_ROWS for offsets in unread.values())
+        if any(len(offsets) > STEP_ROWS for offsets in unread.values()):
+            return True
+        return bool(unread) and await self._set_mixed_aside(path)
+
+    async def _set_mixed_aside(self, path: Path) -> bool:
+        """See `StoredNames.set_mixed_aside`. It waits for the end of the output, so that one more pass serves all."""
+        if not self._indexer.namesakes.keys:
+            return False
+        if had_any := await asyncio.to_thread(_write, path, lambda index: StoredNames(index).set_mixed_aside()):
+            self._positions = None, {}
+            self.erasure_steps += 1
+        return had_any
 
     def _indexed_names(self) -> list[str]:
-        """Return the quantities, and names for the offer and the limits' groups, so that a change is indexed."""
+        """Return the quantities, and names for the offer, the groups and the customers, so that a change is indexed."""
         groups = [msgspec.json.encode(self.extractor.groups, order="sorted").decode()] if self.extractor.groups else []
+        customers = [f"by {keys}"] if (keys := self._indexer.namesakes.keys) else []
         # A quantity is found at its first reading, so it needs no second pass.
-        return [*self._indexed.configured, self._indexed_offer, *groups, *[ALL_FOUND] * self._indexed.finds]
+        return [*self._indexed.configured, self._indexed_offer, *groups, *customers, *[ALL_FOUND] * self._indexed.finds]
 
     @property
     def _indexed_offer(self) -> str:
@@ -429,13 +478,17 @@ class History:
             if _has_attribute(table, self._needed):
                 await self._gather(table, permission, additions)
 
-        def save() -> int:
-            with transaction(path, writes=True) as index:
-                left_out = additions.save(index, self._owner_keys, self.config.web.history.raw_days)
-                index.advance(slot, position)
-            return left_out
+        namesakes = self._indexer.namesakes
+        new_names = [namesakes.by_name[name] for name in namesakes.unsaved]
 
-        if await asyncio.to_thread(save):
+        def save(index: HistoryIndex) -> int:
+            StoredNames(index).add(new_names)
+            index.advance(slot, position)
+            return additions.save(index, self._owner_keys, self.config.web.history.raw_days)
+
+        left_out = await asyncio.to_thread(_write, path, save)
+        namesakes.unsaved.difference_update(one.name for one in new_names)
+        if left_out:
             self._warn("has as many stations as it can hold; further ones have no charts")
 
     async def _gather(self, table: pa.Table, permission: Permission, additions: _Additions) -> None:
@@ -456,6 +509,8 @@ class History:
             if extract is None or len(station := extract.station) > STATION_CHARACTERS:
                 continue
             self._add(extract, station, offer, additions)
+            if (named := self._indexer.namesakes.by_name.get(station)) and named.station != station:
+                additions.namesakes.setdefault(named.station, accepted_us)
             if self._owner_keys:
                 device = listed_name(attributes, self._owner_keys, publisher)
                 self._add(extract, additions.part_of(station, device), offer, additions)
@@ -465,7 +520,10 @@ class History:
         if (fix := extract.fix) and fix.time_s >= EARLIEST_S:
             self.notice_position(extract.source)
             way = Timeline("position", offer if extract.source == "with_quantity" else extract.source, station)
-            reports[way][round(fix.time_s * 1000)] = fix.latitude, fix.longitude
+            reports[way][time_ms := round(fix.time_s * 1000)] = fix.latitude, fix.longitude
+            for rival in rivals(way):
+                if rival in reports and reports[rival].pop(time_ms, None) and not reports[rival]:
+                    del reports[rival]
         for quantity, one in extract.measurements.items():
             if quantity in self._indexed.seen:
                 self.quantities.add(quantity)
@@ -491,6 +549,11 @@ class History:
 def _run[T](path: Path, query: Callable[[HistoryIndex], T], after_ms: int | None = None) -> T:
     with transaction(path, after_ms=after_ms) as index:
         return query(index)
+
+
+def _write[T](path: Path, change: Callable[[HistoryIndex], T]) -> T:
+    with transaction(path, writes=True) as index:
+        return change(index)
 
 
 def _unread(output: Log, positions: Mapping[int, OutputPosition]) -> dict[int, range]:

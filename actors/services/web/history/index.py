@@ -21,7 +21,7 @@ from cluster.readings.reading import Reading
 
 HISTORY_FOLDER = "history"
 FORMAT: Final = 3
-"""The file format version (SQLite's user_version). Earlier formats have no owners and no parts (`owners.py`)."""
+"""The file format version (SQLite's user_version). Earlier formats lack what `owners.py` and `names.py` store."""
 TIMELINES_FORMAT: Final = 2
 """The first format with the tables of `timelines`."""
 LOST_FIXES_FORMAT: Final = 2
@@ -43,6 +43,9 @@ create table if not exists upto (slot int primary key, next int, accepted_us int
 create table if not exists quantity (name text primary key);
 create table if not exists owner (station text, device text, primary key (station, device)) without rowid;
 create table if not exists owner_key (name text);
+create table if not exists namesake (name text primary key, station text, customer text, unique (station, customer));
+create table if not exists naming (keys text, mixed_until_us int);
+create table if not exists mixed (station text primary key, is_set_aside int);
 {timelines.SCHEMA}
 pragma user_version = {FORMAT};
 commit;
@@ -169,6 +172,10 @@ class HistoryIndex:
     def positions(self) -> dict[int, OutputPosition]:
         return {slot: OutputPosition(*rest) for slot, *rest in self._execute("select * from upto")}
 
+    def indexed_s(self) -> float:
+        """Return when the last indexed reading was accepted, in Unix seconds."""
+        return (self._integer("select max(accepted_us) from upto") or 0) / 1e6
+
     def quantities(self) -> list[str]:
         """Return the quantities that have readings, in the order of their first."""
         statement = "select quantity from series where id > 0 group by 1 order by min(id)"
@@ -246,9 +253,9 @@ class HistoryIndex:
     def newest_ms(self, series: int) -> int:
         return self._integer("select max(time) from reading where series = ?", series) or 0
 
-    def last_times(self, station: str, quantity: str, count: int) -> list[int]:
-        statement = "select time from reading where series = ? order by time desc limit ?"
-        return [time_ms for (time_ms,) in self._execute(statement, (self.series(station, quantity), count))]
+    def last_times(self, series: int | None, count: int, until_ms: int) -> list[int]:
+        statement = "select time from reading where series = ? and time <= ? order by time desc limit ?"
+        return [time_ms for (time_ms,) in self._execute(statement, (series, until_ms, count))]
 
     def value_at(self, series: int, time_ms: int) -> float | None:
         """Return the value of the last reading up to a time."""

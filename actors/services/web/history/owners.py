@@ -1,6 +1,6 @@
 """Records which devices a station's history comes from, so that one of them can be erased without the others.
 
-The history is stored by station, but with several keys, such as `[customer, station]`, devices can share a station. Its
+The history is stored by station, but with several keys, such as `[station, sensor]`, devices can share a station. Its
 hourly aggregates then mix their readings. So each *owner* of a shared station also has a hidden *part*, which is stored
 like a station and has only that device's readings. An erasure assembles the station again from the remaining parts.
 

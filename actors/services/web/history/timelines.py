@@ -5,7 +5,7 @@ that is reported every second costs as much to show as its changes. Reports may 
 """
 
 import sqlite3
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from itertools import groupby
 from typing import Any, Final, Literal, NamedTuple, get_args
 
@@ -93,6 +93,13 @@ class Timelines:
                     execute(expired, (one, float(last - keep_ms)))
         return left_out
 
+    def remove(self, key: Timeline, times_ms: Collection[int]) -> None:
+        """Delete a timeline's reports with these times, if it has any."""
+        if (number := self.id_of(key)) is not None:
+            statement = "delete from report where timeline = ? and time = ?"
+            if self._database.executemany(statement, [(number, time_ms) for time_ms in times_ms]).rowcount:
+                self._database.execute(_CORRECT_CHANGED_FLAGS, (number, min(times_ms), max(times_ms)))
+
     def copy(self, source: str, target: str) -> None:
         """Add the timelines of one station to those of another."""
         execute = self._database.execute
@@ -128,12 +135,13 @@ class Timelines:
         """Return the last reports up to a time, oldest first."""
         return self._reports("time <= ? order by time desc limit ?", key, until_ms, count)[::-1]
 
-    def newest_of(self, selections: Iterable[Selection], count: int) -> list[Report]:
-        """Merge timelines, and return the last reports, oldest first."""
+    def newest_of(self, selections: Iterable[Selection], count: int, until_ms: int = LATEST_MS) -> list[Report]:
+        """Merge timelines, and return the last reports up to a time, oldest first. The last timeline wins a tie."""
+        last = "time <= ? order by time desc limit ?"
         by_time = {
             report.time_ms: report
             for key, condition in selections
-            for report in self._reports(f"{condition or 'true'} order by time desc limit ?", key, count)
+            for report in self._reports(f"{condition or 'true'} and {last}", key, until_ms, count)
         }
         return sorted(by_time.values())[-count:]
 

@@ -13,6 +13,9 @@ that today's offer has that quantity too:
 
 The second test misses a position that was dated by its arrival, or that came with quantities of both kinds. A new offer
 therefore also indexes the output again.
+
+Of two positions with the same time, the later arrival counts. So a position deletes its `rivals`, and otherwise the one
+without a quantity wins. The one with a quantity stays, for the visitors who see only that.
 """
 
 import hashlib
@@ -46,13 +49,18 @@ def offer_name(quantities: Quantities, states: Collection[str]) -> str:
     return f"with {hashlib.sha256(terms).hexdigest()[:16]}"
 
 
+def rivals(key: Timeline) -> list[Timeline]:
+    """Return the timelines in which a new position of this one replaces the position with the same time."""
+    return [key._replace(quantity=one) for one in WITHOUT_QUANTITY if key.kind == "position" and one != key.quantity]
+
+
 class Tracks:
     """The positions of an open index, as one visitor sees them."""
 
     def __init__(self, index: HistoryIndex, offer: Offer) -> None:
         self._index = index
         self._offer = offer
-        self._sources = index.timelines.quantities("position")
+        self._sources = sorted(index.timelines.quantities("position"), key=lambda one: one in WITHOUT_QUANTITY)
         self._states = index.timelines.quantities("state")
 
     def stations(self) -> set[str]:

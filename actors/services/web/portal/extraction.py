@@ -3,8 +3,10 @@
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from actors.services.web.portal.positions import Source, TrackerClocks, fix_time_s, position_in
+from actors.services.web.portal.namesakes import Namesakes
+from actors.services.web.portal.positions import Source, position_in
 from actors.services.web.portal.quantities import POLLUTANTS, Quantities
+from actors.services.web.portal.recency import DeviceClocks
 from actors.services.web.portal.series import Measurement
 from cluster.language.geo import is_position
 from cluster.language.normal import Value
@@ -29,7 +31,8 @@ class Extractor:
     def __init__(self, columns: ReadingColumns, quantities: Quantities, limits: Limits) -> None:
         self.columns = columns
         self._quantities = quantities
-        self._clocks = TrackerClocks(columns)
+        self._clocks = DeviceClocks(columns)
+        self.namesakes = Namesakes()
         names = (columns.station, columns.quantity, columns.time, columns.latitude, columns.longitude)
         self.states = quantities.configured.difference(names, (limit.quantity for limit in limits.limits))
         """The quantities that may be booleans or text. A quantity with a limit is always a number."""
@@ -42,10 +45,13 @@ class Extractor:
     def extract(self, attributes: Mapping[str, Value], accepted_s: float) -> Extract | None:
         """Return a publication's offered quantities and its position, or None if it is no reading of a station."""
         columns = self.columns
-        if (station := self.station_of(attributes)) is None:
+        if (station := station_name(attributes.get(columns.station))) is None or message_kind(attributes) != READING:
             return None
-        time_s, place = self._clocks.time_s(station, attributes, accepted_s), position_in(attributes, columns)
-        fix = place and Measurement.of_fix(fix_time_s(time_s, accepted_s), *place)
+        station = self.namesakes.name_of(station, attributes)
+        # The history has whole milliseconds, and must recognise the readings that came live.
+        time_s = round(self._clocks.taken_s(station, attributes, accepted_s) * 1000) / 1000
+        place = position_in(attributes, columns)
+        fix = place and Measurement.of_fix(time_s, *place)
         is_numeric = self._has_numeric_position(attributes)
         latitude, longitude = place if place and is_numeric else (None, None)
         measurements = {}
@@ -62,10 +68,6 @@ class Extractor:
         if not measurements and POLLUTANTS.isdisjoint(attributes):
             return Extract(station, measurements, fix, "alone")
         return Extract(station, measurements, fix, "with_quantity" if measurements and is_numeric else "other")
-
-    def station_of(self, attributes: Mapping[str, Value]) -> str | None:
-        """Return the station of which a publication is a reading, or None."""
-        return station_name(attributes.get(self.columns.station)) if message_kind(attributes) == READING else None
 
     def has_quantity(self, attributes: Mapping[str, Value]) -> bool:
         """Return whether there is an offered quantity among the attributes. Unlike `extract`, this finds no new one."""

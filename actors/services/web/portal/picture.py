@@ -1,9 +1,10 @@
 """A picture is the set of stations that match one map query. Its JSON frames are encoded once for all its viewers.
 
-    {"picture": 12, "clock": S, "all": [ROW, ...], "others": [[NAME, LAT, LON], ...], "note": null}
-    {"picture": 12, "clock": S, "new": [ROW, ...], "gone": [NAME, ...], "moved": [[NAME, LAT, LON], ...]}
+    {"picture": 12, "clock": S, "replay": R, "all": [ROW, ...], "others": [[NAME, LAT, LON], ...], "note": null}
+    {"picture": 12, "clock": S, "replay": R, "new": [ROW, ...], "gone": [NAME, ...], "moved": [[NAME, LAT, LON], ...]}
 
 ROW is a `StationRow`, and `others` lists the stations that measure only other quantities. `moved` updates those.
+`clock` is the time of the newest reading. Ages count from it only in a `replay`, and otherwise from the present.
 Only the latest delta is kept. A viewer that is further behind gets the `all` frame, so a slow browser needs no queue.
 """
 
@@ -33,6 +34,7 @@ class Picture:
         self._rows: dict[str, StationRow] = {}
         self._others: dict[str, tuple[object, ...]] = {}
         self._note: str | None = None
+        self._is_replay = False
         self._all_frame: bytes | None = None
         self._new_frame: bytes | None = None
         self.update(self._stations.rows)
@@ -54,7 +56,8 @@ class Picture:
             elif self._rows.pop(name, None) is not None:
                 gone.append(name)
         note = "refused" if self.refused else "crowded" if self._stations.crowded else None
-        if new or gone or moved or note != self._note:
+        was_replay, self._is_replay = self._is_replay, self._stations.replay_s is not None
+        if new or gone or moved or note != self._note or was_replay != self._is_replay:
             self.version += 1
             self._all_frame = None
             delta = {"moved": [*moved.values()]} if moved else {}
@@ -79,4 +82,5 @@ class Picture:
         return row[:3] if row and self.query.covers(row.latitude, row.longitude) else None
 
     def _encode(self, **parts: object) -> bytes:
-        return msgspec.json.encode({"picture": self.number, "clock": self._stations.clock_s, **parts})
+        clock = {"clock": self._stations.clock_s, "replay": self._is_replay}
+        return msgspec.json.encode({"picture": self.number, **clock, **parts})

@@ -73,4 +73,7 @@ class MapQuery(NamedTuple):
         if self.quantity == POSITION:  # an area would miss coordinates as text, and a device that leaves it
             return str(F[latitude].exists() & F[longitude].exists())
         measured = F[self.quantity].exists() if states else F[self.quantity].is_number()
-        return str(measured if self.area is None else measured & F.within(latitude, longitude, *self.area))
+        if self.area is None:
+            return str(measured)
+        # A reading without a position may be from a station in the area.
+        return str(measured & (F.within(latitude, longitude, *self.area) | ~F.has_position(latitude, longitude)))

@@ -3,21 +3,20 @@
 A reading may arrive live, as a retained message for each new subscription, and from the history. It is counted
 once.
 
-The newest reading is the one with the latest timestamp, so a late arrival does not replace it. There are two
-exceptions. A reading from the future yields to the next current one. In a replay, a much older reading from a different
-publisher instance restarts the series, or a replay that starts over in January would stay at the previous December.
+The newest reading is that of `recency.py`, so a late arrival does not replace it. There is one exception. In a replay,
+a much older reading from a different publisher instance restarts the series, or a replay that starts over in January
+would stay at the previous December.
 
 A running mean is the mean of hourly means, as in Directive 2008/50/EC, annex XI. An hour includes its end.
 """
 
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import pairwise
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
 
-from actors.services.web.portal.positions import SKEW_S
+from actors.services.web.portal.recency import BEAT_S, BEATS, overdue_after_s, usual_interval_s
 
 HOUR_S = 3600
 ALARM_HOURS = 24
@@ -27,10 +26,7 @@ KEPT_HOURS = ALARM_HOURS + 24
 RESTART_S = 3 * HOUR_S
 """A backward jump in a station's timestamps of this size restarts a replay, if the publisher has changed too."""
 REPLAY_S = 7 * 24 * HOUR_S
-"""A station whose newest reading is further from the present is a replay. For the others, older data is a backlog."""
-
-RECENT_TIMES = 9
-"""The number of latest readings from which a station's current reporting interval is taken."""
+"""Readings that arrive later than this are a replay, unless their station has newer ones. Others are a backlog."""
 
 type HoursNeeded = Mapping[int, int]
 """For each averaging period in hours, the minimum number of hours that must have data."""
@@ -54,6 +50,17 @@ class Measurement(NamedTuple):
         return cls(time_s, 0, latitude, longitude, "")
 
 
+class StoredReadings(NamedTuple):
+    """A station's readings from the history."""
+
+    measurements: list[Measurement]
+    """Oldest first. Some may be hourly means."""
+    times_s: list[float]
+    """The times of the last single readings."""
+    indexed_s: float
+    """The history has the readings that were accepted until this time."""
+
+
 class Bounds(NamedTuple):
     """A range of permitted values, including its ends. None leaves an end open."""
 
@@ -72,14 +79,15 @@ class StationRow(NamedTuple):
     latitude: float | None
     longitude: float | None
     time_s: float
-    interval_s: int
-    """The average time between readings, or the longest recent one if the station now reports more often."""
+    stale_after_s: int
+    """The age from which the reading is stale."""
     value: float | bool | str
     mean_8_hours: float | None
     mean_24_hours: float | None
     groups: tuple[str, ...] = ()
     located_s: float | None = None
     """The time of the position, which may come from another reading."""
+    customer: str = ""
 
 
 class Crossing(NamedTuple):
@@ -104,7 +112,7 @@ class _Hour(msgspec.Struct, gc=False):
 class StationSeries:
     """The last KEPT_HOURS hours of one quantity at one station."""
 
-    __slots__ = ("_accepted_s", "_hours", "_times_s", "fix", "name", "newest", "publisher")
+    __slots__ = ("_accepted_s", "_beats", "_first_s", "_hours", "_indexed_s", "fix", "name", "newest", "publisher")
 
     def __init__(self, name: str, first: Measurement) -> None:
         self.name = name
@@ -112,70 +120,81 @@ class StationSeries:
         self.fix: Measurement | None = None
         """The station's newest position, from whichever reading."""
         self.publisher: tuple[str, int] | None = None
-        """The id and instance of the newest reading's publisher.
+        """The id and instance of the publisher of the newest live reading.
 
-        None if that reading came from the history, or if no subscription covers the station any more. Only then may the
-        history replace a reading of a replay.
+        None without one, or if no subscription covers the station any more. Only then may the history replace a reading
+        of a replay.
         """
-        self._accepted_s = 0.0  # when the cluster accepted `newest`
+        self._accepted_s = 0.0  # when the cluster accepted that reading
+        self._indexed_s = 0.0
+        """`StoredReadings.indexed_s`, if the history has `newest`. An earlier arrival is then no correction of it."""
         self._hours: dict[int, _Hour] = {}  # by the hour's end, in hours since 1970
-        self._times_s = [first.time_s]  # the last RECENT_TIMES timestamps, ascending
+        self._beats: list[int] = []
+        self._first_s = first.time_s  # the time of the oldest known reading
         _add_to_hour(self._hours, first)
 
-    def add(self, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
-        """Add a live reading, which the cluster accepted at `accepted_s`."""
+    def add(self, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> bool:
+        """Add a live reading, which the cluster accepted at `accepted_s`. Return whether it has the newest time."""
         behind_s = self.newest.time_s - reading.time_s  # negative if the reading is newer
         came_later = accepted_s >= self._accepted_s
-        is_replay = abs(accepted_s - max(self.newest.time_s, reading.time_s)) > REPLAY_S
-        is_other_run = is_replay and publisher != self.publisher and abs(behind_s) > RESTART_S
-        if is_other_run and behind_s < 0 and not came_later:
-            return  # a retained message from before the series restarted
-        is_current = self._accepted_s - SKEW_S <= reading.time_s <= accepted_s + SKEW_S
-        overrules = came_later and is_current and not is_replay and self.newest.time_s > accepted_s + SKEW_S
-        if restarts := is_other_run and behind_s > 0 and came_later:
-            self._hours.clear()
-            self._times_s.clear()
-        is_correction = behind_s == 0 and came_later
-        if is_correction and reading.state is None and self.newest.state is None:
-            self._hours[_hour_of(reading.time_s)].total += reading.value - self.newest.value
-        if behind_s < 0 or is_correction or restarts or overrules:
-            self.newest, self.publisher, self._accepted_s = reading, publisher, accepted_s
+        is_replay = accepted_s - max(self.newest.time_s, reading.time_s) > REPLAY_S
+        if is_replay and publisher != self.publisher and abs(behind_s) > RESTART_S:  # it is from another run
+            if behind_s < 0 and not came_later:
+                return False  # a retained message from before the series restarted
+            if behind_s > 0 and came_later:
+                self._restart(reading)
+                behind_s = 0
+        if is_newest := behind_s < 0 or (behind_s == 0 and came_later):
+            self.publisher, self._accepted_s = publisher, accepted_s
+            if behind_s < 0 or accepted_s > self._indexed_s:
+                self._replace_newest(reading, 0)
         _add_to_hour(self._hours, reading)
         self._note_times([reading.time_s])
         if len(self._hours) > KEPT_HOURS + 8:  # the slack avoids a rebuild for each new hour
             self._drop_old_hours()
+        return is_newest
 
-    def fill(self, readings: Sequence[Measurement], times_s: Iterable[float] = ()) -> None:
-        """Merge historical readings, given oldest first, into the series.
-
-        For each hour, either the historical or the live data is kept, whichever has more readings. `times_s` are the
-        times of the last single readings, which `readings` may have replaced by means.
-        """
-        is_after_backlog = -SKEW_S <= self._accepted_s - readings[-1].time_s <= REPLAY_S
-        if (self.publisher is None or is_after_backlog) and readings[-1].time_s > self.newest.time_s:
-            self.newest = readings[-1]
-            _add_to_hour(self._hours, self.newest)
-        stored: dict[int, _Hour] = {}
-        for reading in readings:
+    def fill(self, stored: StoredReadings) -> None:
+        """Merge readings from the history. For each hour, the side that has more readings is kept."""
+        last = stored.measurements[-1]
+        is_earlier_run = self.publisher is not None and self._accepted_s - last.time_s > REPLAY_S
+        is_correction = last.time_s == self.newest.time_s and stored.indexed_s >= self._accepted_s
+        if is_correction or (last.time_s > self.newest.time_s and not is_earlier_run):
+            self._replace_newest(last, stored.indexed_s)
+        hours: dict[int, _Hour] = {}
+        for reading in stored.measurements:
             if reading.time_s < self.newest.time_s:
-                _add_to_hour(stored, reading)
-        _add_to_hour(stored, self.newest)
-        for number, hour in stored.items():
+                _add_to_hour(hours, reading)
+        _add_to_hour(hours, self.newest)
+        for number, hour in hours.items():
             if number not in self._hours or hour.count > self._hours[number].count:
                 self._hours[number] = hour
-        self._note_times(time_s for time_s in times_s if time_s <= self.newest.time_s)
+        self._note_times([self.newest.time_s, *(one for one in stored.times_s if one <= self.newest.time_s)])
         self._drop_old_hours()
+
+    def _restart(self, reading: Measurement) -> None:
+        self.newest, self._first_s, self._indexed_s = reading, reading.time_s, 0
+        self._hours, self._beats = {}, []
+        _add_to_hour(self._hours, reading)
+
+    def _replace_newest(self, reading: Measurement, indexed_s: float) -> None:
+        former, self.newest, self._indexed_s = self.newest, reading, indexed_s
+        if reading.time_s == former.time_s and reading.state is None and former.state is None:
+            self._hours[_hour_of(reading.time_s)].total += reading.value - former.value
+        _add_to_hour(self._hours, reading)
 
     @property
     def place(self) -> tuple[float | None, float | None]:
         located = self.fix or self.newest
         return located.latitude, located.longitude
 
-    def row(self, needed: HoursNeeded) -> StationRow:
+    def row(self, needed: HoursNeeded, customer: str = "") -> StationRow:
         time_s, value, _, _, state, groups = self.newest
         means = self.current_mean(8, needed), self.current_mean(24, needed)
         shown, located_s = value if state is None else state, self.fix and self.fix.time_s
-        return StationRow(self.name, *self.place, time_s, self.interval_s(), shown, *means, groups, located_s)
+        return StationRow(
+            self.name, *self.place, time_s, self.stale_after_s, shown, *means, groups, located_s, customer
+        )
 
     def current_mean(self, hours: int, needed: HoursNeeded) -> float | None:
         """Return the running mean up to the newest reading, or None if too few hours have data."""
@@ -197,16 +216,13 @@ class StationSeries:
         means = [hour.total / hour.count for hour in found]
         return float(f"{sum(means) / len(means):.6g}") if len(means) >= needed[hours] else None
 
-    def interval_s(self) -> int:
-        hours = [hour for number, hour in self._hours.items() if number > _hour_of(self.newest.time_s) - KEPT_HOURS]
-        gaps = sum(hour.count for hour in hours) - 1
-        average_s = (self.newest.time_s - min(hour.first_s for hour in hours)) / gaps if gaps > 0 else math.inf
-        recent = [later - earlier for earlier, later in pairwise(self._times_s)]
-        interval_s = min(average_s, max(recent)) if len(self._times_s) == RECENT_TIMES else average_s
-        return HOUR_S if interval_s == math.inf else math.ceil(interval_s)
+    @property
+    def stale_after_s(self) -> int:
+        return overdue_after_s(usual_interval_s(self._beats, self.newest.time_s - self._first_s))
 
-    def _note_times(self, times_s: Iterable[float]) -> None:
-        self._times_s = sorted({*self._times_s, *times_s})[-RECENT_TIMES:]
+    def _note_times(self, times_s: Sequence[float]) -> None:
+        self._first_s = min(self._first_s, *times_s)
+        self._beats = sorted({*self._beats, *(int(one // BEAT_S) for one in times_s)})[-BEATS:]
 
     def _drop_old_hours(self) -> None:
         oldest = _hour_of(self.newest.time_s) - KEPT_HOURS

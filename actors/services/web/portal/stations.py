@@ -5,18 +5,23 @@ All map queries for the quantity read from this one copy, so their results are c
 
 import math
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from actors.services.web.portal.city_clock import CityClock
-from actors.services.web.portal.series import HoursNeeded, Measurement, StationRow, StationSeries
+from actors.services.web.portal.replay_clock import ReplayClock
+from actors.services.web.portal.series import (
+    REPLAY_S,
+    HoursNeeded,
+    Measurement,
+    StationRow,
+    StationSeries,
+    StoredReadings,
+)
 from cluster.readings.limits import Limit
 
 STATIONS_MAX = 5_000
 """Maximum stations per quantity. Each further station evicts one; see `Stations._evict`."""
 NAME_CHARACTERS_MAX = 256
-STALE_S_MIN = 120
-"""As in `page/city/levels.js`, a reading is stale after twice its station's interval, but at least this long."""
 
 
 class MapLimit(NamedTuple):
@@ -35,9 +40,10 @@ class Stations:
         """The names of the limits with `where` that any of those rows has matched."""
         self.crowded = False
         """Whether a station has been evicted because there were more than STATIONS_MAX."""
-        self.present_s = math.inf
-        """The wall clock, which the map's time never passes."""
-        self._clock = CityClock(self.series)
+        self.present_s = 0.0
+        """The wall clock."""
+        self._newest_s = -math.inf  # the latest time that any station has had
+        self._replay = ReplayClock(self.series)
         self._needed = needed
         self._limits = limits
         self._within_limits: OrderedDict[str, None] = OrderedDict()
@@ -51,17 +57,18 @@ class Stations:
         if series is not None:
             self.series.move_to_end(name)
             before_s = series.newest.time_s
-            series.add(reading, publisher, accepted_s)
-            if series.newest is reading:
-                self._clock.add(series, accepted_s, started_again=reading.time_s < before_s)
+            if series.add(reading, publisher, accepted_s) and accepted_s - reading.time_s > REPLAY_S:
+                self._replay.add(series, started_again=reading.time_s < before_s)
+            self._newest_s = max(self._newest_s, reading.time_s)
+            self.present_s = max(self.present_s, accepted_s)
             self._queue_for_eviction(series).move_to_end(name)
             self._evict()
 
-    def fill(self, name: str, readings: Sequence[Measurement], times_s: Sequence[float] = ()) -> None:
-        """Merge a station's readings from the history, oldest first; see `StationSeries.fill`."""
-        series = self._touch(name, readings[-1])
-        if series is not None:
-            series.fill(readings, times_s)
+    def fill(self, name: str, stored: StoredReadings) -> None:
+        """Merge a station's readings from the history, if there are any; see `StationSeries.fill`."""
+        if stored.measurements and (series := self._touch(name, stored.measurements[-1])) is not None:
+            series.fill(stored)
+            self._newest_s = max(self._newest_s, series.newest.time_s)
             self._queue_for_eviction(series)
             self._evict()
 
@@ -71,12 +78,29 @@ class Stations:
         self._beyond_limit.clear()
         self.groups.clear()
         self._touched = dict.fromkeys(self.rows)
-        self._clock, self.crowded = CityClock(self.series), False
+        self._replay, self._newest_s, self.crowded = ReplayClock(self.series), -math.inf, False
+
+    @property
+    def replay_s(self) -> float | None:
+        """The time of the replay that the map shows, or None.
+
+        Old readings are a replay only if they were already old when they arrived. Otherwise the stations are silent.
+        """
+        return self._replay.time_s if self.present_s - self._newest_s > REPLAY_S else None
+
+    @property
+    def now_s(self) -> float:
+        """The time from which ages count."""
+        return self.present_s if self.replay_s is None else self.replay_s
 
     @property
     def clock_s(self) -> float | None:
-        """The map's current time according to `CityClock`, or None before the first reading."""
-        return self._clock.time_s and min(self._clock.time_s, self.present_s)
+        """The time of the newest reading or of the replay, or None before the first reading."""
+        return min(self._newest_s, self.now_s) if self.series else None
+
+    def is_stale(self, series: StationSeries) -> bool:
+        # In a replay, a reading ahead of the clock is left over from an earlier run.
+        return abs(self.now_s - series.newest.time_s) > series.stale_after_s
 
     @property
     def is_live(self) -> bool:
@@ -90,18 +114,18 @@ class Stations:
                 self.series[name].fix = positions.series[name].newest
                 self._touched[name] = None
 
-    def take_changes(self) -> dict[str, StationRow | None]:
+    def take_changes(self, customer_of: Callable[[str], str] = lambda _: "") -> dict[str, StationRow | None]:
         """Update `rows` and return the changed ones by name, with None for a removed station."""
         if self._touched and self.series:
-            self._clock.vote()
-            if not self.is_live:
-                self._clock.time_s = max(series.newest.time_s for series in self.series.values())
+            self._replay.vote()
+            if self._replay.time_s is not None and not self.is_live:  # it has continued while nobody watched
+                self._replay.time_s = max(series.newest.time_s for series in self.series.values())
         changes: dict[str, StationRow | None] = {}
         for name in self._touched:
             if name not in self.series:
                 del self.rows[name]
                 changes[name] = None
-            elif (row := self.series[name].row(self._needed)) != self.rows.get(name):
+            elif (row := self.series[name].row(self._needed, customer_of(name))) != self.rows.get(name):
                 changes[name] = self.rows[name] = row
                 self.groups.update(row.groups)
         self._touched.clear()
@@ -144,7 +168,7 @@ class Stations:
         if len(self.series) <= STATIONS_MAX:
             return
         within, beyond = self._within_limits, self._beyond_limit
-        takes_beyond = not within or (beyond and self._is_stale(self.series[next(iter(beyond))]))
+        takes_beyond = not within or (beyond and self.is_stale(self.series[next(iter(beyond))]))
         name, _ = (beyond if takes_beyond else within).popitem(last=False)
         del self.series[name]
         self.crowded = True
@@ -152,7 +176,3 @@ class Stations:
             self._touched[name] = None
         else:
             del self._touched[name]
-
-    def _is_stale(self, series: StationSeries) -> bool:
-        age_s = 0 if self.clock_s is None else abs(self.clock_s - series.newest.time_s)
-        return age_s > STALE_S_MIN and age_s > 2 * series.interval_s()

@@ -10,9 +10,8 @@ viewer's socket is writable.
 """
 
 import itertools
-import math
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -77,6 +76,8 @@ class Portal:
         self.positions = Stations(needed)
         """Each station's newest position. It is in `city` too while the map offers POSITION."""
         self.pictures: dict[MapQuery, Picture] = {}
+        self.customer_of: Callable[[str], str] = lambda _: ""
+        """Returns a station's customer, if the viewers are to see it."""
         self._settings = settings
         self._viewers: set[Viewer] = set()
         self._addresses: Counter[str] = Counter() if addresses is None else addresses
@@ -146,16 +147,16 @@ class Portal:
     def set_status(self, status: Mapping[str, object]) -> None:
         self._status = msgspec.json.encode({"status": status})
 
-    def refresh(self, now_ms: int, present_s: float = math.inf) -> list[Viewer]:
+    def refresh(self, now_ms: int, present_s: float) -> list[Viewer]:
         """Update the map queries' results, close the unused ones, and return the viewers that have pending frames."""
         self.positions.present_s = present_s
-        moved = self.positions.take_changes()
+        moved = self.positions.take_changes(self.customer_of)
         changes = {POSITION: moved}
         for quantity, stations in self.city.items():
             if stations is not self.positions:
                 stations.present_s = present_s
                 stations.locate(self.positions, moved)
-                changes[quantity] = stations.take_changes()
+                changes[quantity] = stations.take_changes(self.customer_of)
         while self._completed:
             picture, refused = self._completed.popitem()
             picture.whole, picture.refused = True, refused

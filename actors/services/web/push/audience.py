@@ -81,11 +81,17 @@ class Audience:
         """Return a test of whether a phone has chosen this alarm and may see it."""
         may_see = cache(lambda owner: self.may_see(owner, start._replace(payload=notification._payload)))
         # Only a station's position is on the map.
-        locate = None if start.station is None else self._places.locator(start.station, notification.attributes)
+        locate = None if start.station is None else self._places.locator(notification.attributes)
+
+        async def is_about(station: str, owner: Owner) -> bool:
+            # The name on the owner's map may have a number after it, which distinguishes it from another customer's.
+            if start.station is None or not station.startswith(start.station):
+                return False
+            return await self._places.station_of(owner, notification.attributes) == station
 
         async def selects(phone: Phone) -> bool:
             station, circle = phone.choice.station, phone.choice.circle
-            if (station is not None and station[:KEY_CHARACTERS] != start.station) or not may_see(phone.owner):
+            if not may_see(phone.owner) or (station is not None and not await is_about(station, phone.owner)):
                 return False
             if circle is None or locate is None or (position := await locate(phone.owner)) is None:
                 return True  # an alarm without a visible position reaches every circle, which reveals nothing

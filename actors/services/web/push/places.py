@@ -75,7 +75,11 @@ class AlarmPlaces:
         """Return a stored result with only as much of its place as the owner's map shows."""
         return await with_visible_place(start, self._whereabouts(self._visitor(owner)))
 
-    def locator(self, station: str, result: Mapping[str, Any]) -> Callable[[Owner], Awaitable[Position | None]]:
+    async def station_of(self, owner: Owner, result: Mapping[str, Any]) -> str | None:
+        """Return the name that a result's station has on the owner's map."""
+        return await self._whereabouts(self._visitor(owner)).station_of(result)
+
+    def locator(self, result: Mapping[str, Any]) -> Callable[[Owner], Awaitable[Position | None]]:
         """Return a function that locates one alarm for an owner, or returns None if its map does not show where."""
         positions: dict[object, Position | None] = {}
         retained: list[Notification] | None = None
@@ -92,7 +96,7 @@ class AlarmPlaces:
                 return None
             terms = visitor.is_logged_in, permission.receives, permission.past  # these owners have the same map
             if terms not in positions:
-                positions[terms] = await self._position(visitor, permission, station, result, read_retained)
+                positions[terms] = await self._position(visitor, permission, result, read_retained)
             return positions[terms]
 
         return locate
@@ -105,7 +109,6 @@ class AlarmPlaces:
         self,
         visitor: Visitor,
         permission: Permission,
-        station: str,
         result: Mapping[str, Any],
         read_retained: Callable[[], Awaitable[list[Notification]]],
     ) -> Position | None:
@@ -116,10 +119,12 @@ class AlarmPlaces:
         if (absent := self._absent.get(visitor)) is not None and absent.whereabouts is whereabouts:
             await absent.update()
         permitted = (one for one in await read_retained() if permission.admits(one._payload))
-        retained = [found for one in permitted if (found := extract_from(one, whereabouts.history.extractor))]
+        extracts = (extract_from(one, whereabouts.history.extractor) for one in permitted)
+        station = await whereabouts.station_of(result)
+        retained = [one for one in extracts if one and one.station == station]
         if own is not None and await whereabouts.shows(result, retained):  # the station may be known by now
             return own
-        return await whereabouts.marker(station, retained)
+        return None if station is None else await whereabouts.marker(station, retained)
 
     async def _retained(self, station: Any) -> list[Notification]:
         try:

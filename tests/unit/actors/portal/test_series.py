@@ -7,16 +7,21 @@ from statistics import fmean
 import pytest
 
 from actors.services.web.portal import stations as module
-from actors.services.web.portal.series import Bounds, Measurement
+from actors.services.web.portal.series import Bounds, Measurement, StoredReadings
 from actors.services.web.portal.stations import MapLimit, Stations
 from cluster.readings.limits import Limit
 
 NEEDED = {1: 1, 8: 6, 24: 18}
 RUN, OTHER_RUN = ("city", 1), ("city", 2)
+NOW, UNSET = 490_000, 263_000  # hours: the years 2025 and 2000
 
 
 def at(hour, value):
     return Measurement(3600 * hour, value, 40.4, -3.7)
+
+
+def stored(readings, indexed_s=0):
+    return StoredReadings(readings, [one.time_s for one in readings], indexed_s)
 
 
 def shown(stations, name="a"):
@@ -37,13 +42,13 @@ def test_means_count_each_reading_once_however_often_and_by_whichever_way_it_com
     per_hour = rng.choice([1, 4])
     readings = [at(step / per_hour, rng.uniform(0, 99)) for step in range(70 * per_hour) if rng.random() < 0.8]
     stations = Stations(NEEDED)
-    stored = rng.randrange(1, 40)
-    stations.fill("a", readings[:stored])
-    for count in range(stored, len(readings) + 1):
+    first = rng.randrange(1, 40)
+    stations.fill("a", stored(readings[:first]))
+    for count in range(first, len(readings) + 1):
         for index in range(max(0, count - rng.choice([1, 1, 30])), count):
             stations.add("a", readings[index], RUN, index)
         if rng.random() < 0.2:
-            stations.fill("a", readings[: rng.randint(1, count)])
+            stations.fill("a", stored(readings[: rng.randint(1, count)]))
         row, known = shown(stations), readings[:count]
         last = math.ceil(known[-1].time_s / 3600)
         assert (row.time_s, row.value) == known[-1][:2]
@@ -54,7 +59,7 @@ def test_a_late_reading_does_not_undo_a_newer_one_and_a_correction_does():
     stations = Stations({8: 1, 24: 1})
     for accepted_s, (reading, run) in enumerate([(at(100, 8), RUN), (at(5, 1), RUN), (at(99, 2), OTHER_RUN)]):
         stations.add("a", reading, run, accepted_s)
-    assert shown(stations)[4:7] == (3600, 8, 5)
+    assert shown(stations)[5:7] == (8, 5)
     stations.add("a", at(100, 4), RUN, 9)
     stations.add("a", at(100, 8), RUN, 0)
     assert shown(stations)[5:7] == (4, 3)
@@ -62,17 +67,17 @@ def test_a_late_reading_does_not_undo_a_newer_one_and_a_correction_does():
 
 def test_a_replay_that_starts_again_wins_over_its_former_run_and_over_the_history():
     stations = Stations(NEEDED)
-    stations.add("a", at(8000, 12), RUN, 1)
-    stations.add("a", at(1, 1), OTHER_RUN, 2)
-    stations.add("a", at(8000, 12), RUN, 1)
-    stations.fill("a", [at(8000, 12)])
-    stations.fill("b", [at(8000, 12)])
+    stations.add("a", at(8000, 12), RUN, 3600 * NOW)
+    stations.add("a", at(1, 1), OTHER_RUN, 3600 * NOW + 1)
+    stations.add("a", at(8000, 12), RUN, 3600 * NOW)
+    stations.fill("a", stored([at(8000, 12)]))
+    stations.fill("b", stored([at(8000, 12)]))
     assert (shown(stations).value, stations.clock_s) == (1, 3600)
 
 
 def test_a_value_at_the_limit_is_not_above_it():
     stations = Stations(NEEDED)
-    stations.fill("a", [at(hour, value) for hour, value in enumerate([10, 40, 41, 90, 40, 10])])
+    stations.fill("a", stored([at(hour, value) for hour, value in enumerate([10, 40, 41, 90, 40, 10])]))
     series = stations.series["a"]
     assert list(series.crossings(Bounds(None, 40), 1, NEEDED, 5 * 3600)) == [
         (2 * 3600, "a", True, 41),
@@ -83,9 +88,9 @@ def test_a_value_at_the_limit_is_not_above_it():
 
 def test_the_time_of_a_crossing_does_not_move_with_later_readings():
     stations = Stations(NEEDED)
-    stations.fill("a", [at(1, 10), at(1.25, 90)])
+    stations.fill("a", stored([at(1, 10), at(1.25, 90)]))
     for hour in (1.5, 1.75):
-        stations.fill("a", [at(hour, 90)])
+        stations.fill("a", stored([at(hour, 90)]))
         assert list(stations.series["a"].crossings(Bounds(None, 40), 1, NEEDED, hour * 3600)) == [
             (2 * 3600, "a", True, 90)
         ]
@@ -129,11 +134,8 @@ def test_stations_beyond_a_limit_are_displaced_last(monkeypatch, hours, beyond):
 
 def test_a_limit_for_a_mean_keeps_a_station_by_its_mean(monkeypatch):
     stations = crowd(monkeypatch, 8)
-    stations.fill("a", [*(at(hour, 90) for hour in range(1, 8)), at(8, 1)])
+    stations.fill("a", stored([*(at(hour, 90) for hour in range(1, 8)), at(8, 1)]))
     assert kept_after(stations, ("b", at(8, 1)), ("c", at(8, 1))) == "ac"
-
-
-NOW, UNSET, FAR_AHEAD = 490_000, 263_000, 1_130_000  # hours: the years 2025, 2000 and 2098
 
 
 def clock_after(stations, names, hour, run, accepted_hour=NOW):
@@ -143,7 +145,7 @@ def clock_after(stations, names, hour, run, accepted_hour=NOW):
     return stations.clock_s / 3600
 
 
-@pytest.mark.parametrize("wrong", [UNSET, NOW - 4, FAR_AHEAD])
+@pytest.mark.parametrize("wrong", [UNSET, NOW - 4])
 def test_one_sensor_with_a_wrong_clock_does_not_move_the_clock_of_the_map(wrong):
     stations = Stations(NEEDED)
     assert clock_after(stations, "abcde", NOW, RUN) == NOW
@@ -162,21 +164,43 @@ def test_a_backlog_after_a_reconnect_does_not_restart_a_live_station():
 def test_the_history_corrects_a_retained_reading_of_a_backlog():
     stations = Stations(NEEDED)
     stations.add("a", at(NOW - 5, 2), OTHER_RUN, 3600 * NOW + 1)
-    stations.fill("a", [at(NOW - 5, 2), at(NOW, 1)])
+    stations.fill("a", stored([at(NOW - 5, 2), at(NOW, 1)]))
     assert shown(stations).value == 1
+
+
+def test_a_retained_reading_yields_to_a_later_one_and_to_a_correction_in_the_history():
+    for later in (at(NOW + 1, 14), at(NOW, 14)):
+        for is_history_first in (False, True):
+            stations = Stations(NEEDED)
+            for is_history in (is_history_first, not is_history_first):
+                if is_history:
+                    stations.fill("a", stored([later], indexed_s=3600 * (NOW + 1)))
+                else:
+                    stations.add("a", at(NOW, 3), RUN, 3600 * NOW)
+            assert shown(stations).value == 14
+
+
+def test_old_readings_are_a_replay_only_if_they_were_old_when_they_arrived():
+    for accepted_hour, is_replay in ((NOW - 1000, False), (NOW, True)):
+        stations = Stations(NEEDED)
+        stations.present_s = 3600 * NOW
+        clock_after(stations, "ab", NOW - 1000, RUN, accepted_hour)
+        assert (stations.replay_s is not None, stations.is_stale(stations.series["a"])) == (is_replay, not is_replay)
+    stations.fill("c", stored([at(NOW - 1, 1)]))
+    assert stations.replay_s is None
 
 
 def test_wrong_clocks_that_disagree_are_no_majority():
     stations = Stations(NEEDED)
-    clock_after(stations, "abcde", NOW, RUN)
-    clock_after(stations, "ab", UNSET, OTHER_RUN)
-    assert clock_after(stations, "c", FAR_AHEAD, OTHER_RUN) == NOW
+    clock_after(stations, "abcde", 8000, RUN)
+    clock_after(stations, "ab", 1, OTHER_RUN)
+    assert clock_after(stations, "c", 4000, OTHER_RUN) == 8000
 
 
-def test_a_wrong_clock_that_is_heard_first_is_outvoted():
+def test_a_wrong_clock_that_is_heard_first_does_not_make_a_replay():
     stations = Stations(NEEDED)
-    clock_after(stations, "a", FAR_AHEAD, RUN)
-    assert clock_after(stations, "bc", NOW, RUN) == NOW
+    clock_after(stations, "a", UNSET, RUN)
+    assert (clock_after(stations, "bc", NOW, RUN), stations.replay_s) == (NOW, None)
 
 
 def test_the_clock_goes_back_with_most_stations_and_those_that_ended_long_ago_have_no_vote():

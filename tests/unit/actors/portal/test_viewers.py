@@ -6,7 +6,7 @@ import random
 import pytest
 
 from actors.services.web.portal.query import Area, MapQuery
-from actors.services.web.portal.series import Measurement
+from actors.services.web.portal.series import Measurement, StoredReadings
 from actors.services.web.portal.viewers import LINGER_MS, PICTURES_MAX, Portal
 from cluster.config import WebSettings
 from cluster.errors import RefusedError
@@ -65,7 +65,7 @@ def test_whenever_a_browser_reads_it_has_exactly_the_answer_to_one_of_its_querie
         if rng.random() < 0.01:
             portal.clear_readings()
             truth.clear()
-        due = portal.refresh(now_ms)
+        due = portal.refresh(now_ms, now_ms / 1000)
         for browser in rng.sample(browsers, 2):
             if browser.viewer in due:
                 browser.read()
@@ -75,7 +75,7 @@ def test_whenever_a_browser_reads_it_has_exactly_the_answer_to_one_of_its_querie
                 assert browser.rows == {n: v for (q, n), (at, v) in truth.items() if q == wanted and low <= at <= high}
     for picture in portal.pictures.values():
         portal.complete(picture)
-    portal.refresh(now_ms)
+    portal.refresh(now_ms, now_ms / 1000)
     for browser in browsers:
         browser.read()
         assert browser.answered == len(browser.querys) - 1
@@ -91,9 +91,9 @@ def test_similar_areas_share_a_picture_that_closes_after_its_last_viewer_and_let
     for now_ms, viewer in zip((2 * LINGER_MS, 4 * LINGER_MS), viewers, strict=True):
         assert len(portal.pictures) == 1
         portal.leave(viewer)
-        portal.refresh(now_ms)
+        portal.refresh(now_ms, now_ms / 1000)
     assert not portal.pictures
-    stations.fill("a", [Measurement(2, 7, 40.4, -3.7)])
+    stations.fill("a", StoredReadings([Measurement(2, 7, 40.4, -3.7)], [2], 2))
     assert stations.take_changes()["a"].value == 7
 
 

@@ -30,8 +30,10 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import Definition
 from cluster.messages.documents import Document
 from cluster.rules.hints import subscription_hints
+from cluster.rules.keys import DeviceKey
 from cluster.rules.parser import parse_rule
 from cluster.users.names import INTERNAL_USER, owner_of, prefix_of
+from cluster.users.permission import EVERYTHING_ALLOWED
 
 CONDITIONS_FRESH_S = 5.0
 TRIALS_MAX: Final = 3
@@ -111,12 +113,14 @@ class ConditionEditor:
             row["muted_until_s"] = muting.condition_until(name, scope, now_s)
             row["mutes"] = own_mutes(muting.of_condition(name, now_s), permission)
         await self._zones.refresh()
+        # Even in a customer's own condition, the customer in the key gives its other users access.
+        *customers, name = caller.users.device_keys(EVERYTHING_ALLOWED)
         return {
             "zones": [(name, one.digest) for name, one in self._zones.visible(permission, is_logged_in=True).items()],
             "conditions": [one | {"may_mute": one["name"] in mutable} for one in rows],
             "may_acknowledge": permission.acknowledges,
             "prefix": f"{prefix_of(permission.user)}/" if permission.defines == "own" else "",
-            "per": ", ".join(self._config.device_keys),
+            "per": str(DeviceKey(tuple(customers), name)),
         }
 
     async def _outlines(self, caller: Caller, body: _Named) -> Document:

@@ -6,7 +6,7 @@ A mute affects every sink, so a restricted user may mute only its own alarms.
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from actors.services.web.console.alarms.rules import form_of
+from actors.services.web.console.alarms.rules import form_of, watches_devices
 from cluster.conditions.definition import UNRESTRICTED, per_attributes, scope_of
 from cluster.conditions.mutes import Mute
 from cluster.language.holds import normal_matches
@@ -14,10 +14,20 @@ from cluster.language.inputs import atom_inputs
 from cluster.language.normal import NormalForm, OneOf
 from cluster.messages import Definition
 from cluster.messages.documents import Document
+from cluster.payloads.device_messages import OTHER_NAMES
 from cluster.rules.keys import MAX_KEY_PARTS
 from cluster.users.permission import Permission
 from cluster.users.result_grants import ResultGrants
-from cluster.wire.results import NAME_ATTRIBUTE, PER_ATTRIBUTE, SCOPE_ATTRIBUTE, key_in, key_of, per_text
+from cluster.wire.results import (
+    NAME_ATTRIBUTE,
+    PER_ATTRIBUTE,
+    SCOPE_ATTRIBUTE,
+    device_named_by,
+    key_in,
+    key_of,
+    key_text,
+    per_text,
+)
 
 
 class MuteRights:
@@ -44,6 +54,7 @@ class MuteRights:
             return dict(device)
         if condition.receives not in (UNRESTRICTED, permission.receives):
             return None
+        identifying = {*per, "key", *(OTHER_NAMES if watches_devices(condition) else ())}
         # Try each alternative of the user's `receive` filter. One that fixes an attribute of the condition's key, as
         # `customer == "a"` does, confines the mute to that value. A made-up result then tests who receives such alarms.
         for atoms in permission.receive_form:
@@ -54,7 +65,7 @@ class MuteRights:
             keyless = {NAME_ATTRIBUTE: condition.name, SCOPE_ATTRIBUTE: UNRESTRICTED}
             result, granted = keyless | key | {PER_ATTRIBUTE: per_text(*key)}, permission.results.form
             is_public = normal_matches(self._public_form, result) or normal_matches(granted, keyless)
-            is_own = normal_matches(granted, result) and not is_public and confined.keys() <= per | {"key"}
+            is_own = normal_matches(granted, result) and not is_public and confined.keys() <= identifying
             if is_own and _may_select(condition, key):  # a mute would reveal the name of a condition about others
                 return confined
         return None
@@ -81,12 +92,14 @@ def own_mutes(mutes: Iterable[Mute], permission: Permission) -> list[Document]:
 
 def _shown(mute: Mute) -> Document:
     shown = {name: getattr(mute, name) for name in ("id", "condition", "until_s", "by", "note")}
-    return shown | {"device": ", ".join(map(str, mute.device.values()))}
+    return shown | {"device": str(mute.device.get("key", key_text(mute.device.values())))}
 
 
 def device_in(result: Mapping[str, Any]) -> dict[str, Any]:
     """Return the attribute values that distinguish an alarm from the others of its condition."""
     named = key_of(result)
+    if device_named_by(result):  # the attributes may be missing, or be those of a customer's device too
+        return named | {"key": result["key"]}
     if not named and 1 < len(values := key_in(result)) <= MAX_KEY_PARTS:
         return {f"key_{place}": value for place, value in enumerate(values, 1)}
     is_complete = "key" not in result or (named and f"key_{len(named) + 1}" not in result)

@@ -52,11 +52,14 @@ def values_of(attributes: Mapping[str, Any], one: Definition | None, omitted: Co
     return [(name, _exact(attributes[name])) for name in list(dict.fromkeys(tested + numbers))[:VALUES_SHOWN]]
 
 
-def thresholds_of(one: Definition, latest: Mapping[str, Any]) -> Iterator[Document]:
-    """Yield the rule's comparisons of an attribute with a number, if its filter selects a device with these values."""
-    if one.of or not normal_matches(form_of(one.filter), latest):
+def thresholds_of(one: Definition, latest: Mapping[str, Any], publisher: str) -> Iterator[Document]:
+    """Yield the rule's comparisons of an attribute with a number, if it evaluates a device with these values."""
+    filters = (one.filter,) if one.receives == UNRESTRICTED else (one.filter, one.receives)
+    if one.of or one.receives == "none" or not all(normal_matches(form_of(filter), latest) for filter in filters):
         return
-    when = _query(one.rule).when
+    when, per = _query(one.rule).when, _query(one.rule).per
+    if per is not None and per.key(latest, publisher) is None:
+        return
     for node in when.operands if isinstance(when, AllOf | AnyOf) else (when,):
         match node:
             case Compared(operator, PresentValue(name) | LastValue(name), Constant(limit)) if name in latest:
@@ -69,6 +72,12 @@ def thresholds_of(one: Definition, latest: Mapping[str, Any]) -> Iterator[Docume
 @lru_cache(maxsize=1024)
 def _query(rule: str) -> ParsedRule:
     return parse_rule(rule, WIDEST_LIMITS)
+
+
+def watches_devices(one: Definition) -> bool:
+    """Return whether a condition has `per device(...)`."""
+    per = _query(one.rule).per
+    return per is not None and per.device is not None
 
 
 def tested_by(one: Definition) -> list[str]:

@@ -25,7 +25,14 @@ from actors.services.web.console.alarms.changes import Changes, answer_in_time
 from actors.services.web.console.alarms.editor import ConditionEditor
 from actors.services.web.console.alarms.muting import MuteRights, device_in, own_mutes
 from actors.services.web.console.alarms.records import RecordStore
-from actors.services.web.console.alarms.rules import parsed, rule_text, tested_by, thresholds_of, values_of
+from actors.services.web.console.alarms.rules import (
+    parsed,
+    rule_text,
+    tested_by,
+    thresholds_of,
+    values_of,
+    watches_devices,
+)
 from actors.services.web.console.alarms.trial import KEY_CHARACTERS
 from actors.services.web.console.devices.screen import DeviceAlarm, DeviceAlarms, DevicesScreen, DeviceValues
 from actors.services.web.console.requests import Body, Name, Route
@@ -42,8 +49,9 @@ from cluster.errors import FilterError, KittiwakeError, RefusedError, RejectedEr
 from cluster.helpers.turns import in_turns
 from cluster.messages import Definition
 from cluster.messages.documents import Document
+from cluster.payloads.device_messages import PUBLISHER
 from cluster.readings.reading import ReadingColumns
-from cluster.wire.results import SEVERITIES, SEVERITY_ATTRIBUTE, key_of
+from cluster.wire.results import SEVERITIES, SEVERITY_ATTRIBUTE, device_named_by, key_of
 
 SHOWN: Final = 100
 SUMMARISED: Final = 5
@@ -199,9 +207,11 @@ class AlarmsScreen:
             row["may_mute"] = bool(condition and rights.targets([condition], device_in(attributes)))
         (known_device,) = await self._devices.devices_of(caller, [device]) if self._devices and device else [None]
         last_values = known_device.values if known_device else {}
+        publisher = known_device.publisher if known_device else ""
         mutes = muting.in_force(time.time())
         if body.device:
-            mutes = [one for one in mutes if known_device and has_values(last_values, one.device)]
+            own_values = (device or {}) | last_values | {PUBLISHER: publisher}
+            mutes = [one for one in mutes if known_device and has_values(own_values, one.device)]
         readable = (one for one in definitions.values() if known_device and rule_text(one, permission))
         position, zones = known_device and known_device.position, self._zones.visible(permission, is_logged_in=True)
         return {
@@ -216,14 +226,14 @@ class AlarmsScreen:
             "mutes": own_mutes(mutes, permission),
             "zones": [(name, one.digest) for name, one in zones.items()] if position else [],
             "position": position,
-            "thresholds": [each for one in readable for each in thresholds_of(one, last_values)],
+            "thresholds": [each for one in readable for each in thresholds_of(one, last_values, publisher)],
         }
 
     async def _by_device(self, caller: Caller, _: object) -> DeviceAlarms:
         state, active = await self._views.of(caller).active()
         found: dict[str, list[DeviceAlarm]] = {}
         if self._devices and (starts := list(active)):
-            keys = [self._device_key(one.attributes()) async for one in in_turns(starts)]
+            keys = [self._device_key(caller, one.attributes()) async for one in in_turns(starts)]
             names, definitions, muting = await asyncio.gather(
                 self._devices.names_of(caller, keys), self._definitions_if_known(), self._mutes_if_known()
             )
@@ -232,7 +242,8 @@ class AlarmsScreen:
                 if name is not None:
                     is_muted = bool(muting.mutes) and muting.until(one.attributes(), time.time()) is not None
                     severity = _severity(one, definitions)
-                    alarm = DeviceAlarm(severity, one.condition, tested.get(one.condition, ()), is_muted)
+                    silent_s = one.at_s if one.kind == "silent" else None
+                    alarm = DeviceAlarm(severity, one.condition, tested.get(one.condition, ()), silent_s, is_muted)
                     bisect.insort(found.setdefault(name, []), alarm, key=lambda each: -severity_rank(each.severity))
         return found, STATE_NOTES[state]
 
@@ -291,7 +302,7 @@ class AlarmsScreen:
         are_active: bool = False,
     ) -> list[Document]:
         results, scope, rows = [one.attributes() for one in starts], scope_of(caller.permission.receives), []
-        keys = list(map(self._device_key, results))
+        keys = [self._device_key(caller, one) for one in results]
         await self._zones.refresh()
         devices = await self._devices.devices_of(caller, keys) if self._devices else [None for _ in keys]
         async for start, attributes, key, device in in_turns(zip(starts, results, keys, devices, strict=True)):
@@ -321,9 +332,14 @@ class AlarmsScreen:
             rows.append(row)
         return rows
 
-    def _device_key(self, result: dict[str, Any]) -> dict[str, Any]:
+    def _device_key(self, caller: Caller, result: dict[str, Any]) -> dict[str, Any]:
+        """Return the attribute values by which the list of devices can find an alarm's device."""
+        *customers, last = keys = caller.users.device_keys(caller.permission)
+        match device_named_by(result):
+            case (attribute, name) if attribute == last:
+                return {one: result.get(one, "") for one in customers} | {last: name}
         # A chained condition does not name the attributes of its key, so they are recognised by their value.
-        names = (name for name in self._config.device_keys if name in result)
+        names = (name for name in keys if name in result)
         return key_of(result) or {name: result[name] for name in names if result[name] == result.get("key")}
 
     async def _device_selector(self, caller: Caller, name: str) -> dict[str, Any] | None:
@@ -393,7 +409,7 @@ class AlarmsScreen:
         keys = {
             one.name: {name: known.values[name] for name in sorted(per)}
             for one in (await self._definitions()).values()
-            if known and condition in ("", one.name) and (per := per_attributes(one))
+            if known and condition in ("", one.name) and (per := per_attributes(one)) and not watches_devices(one)
             if per <= known.values.keys() and device.keys() - per
         }
         owners = await self._devices.devices_of(caller, list(keys.values()))

@@ -2,7 +2,8 @@
 
     screen     the requests of the list, the topic tree and a device's page
     directory  keeps one index up to date for each distinct permission
-    index      the SQLite file with each device's last values, its topics, and the gateways
+    record     what is known of one device: its newest values, its position and its rhythm
+    index      the SQLite file with those records, the topics, and the gateways
     scanning   selects rows of the output by permission and device, in vectorised code
     lookup     finds the device of an alarm, and the values that identify a device
     charts     reads a device's values from the output, newest first, and thins them

@@ -13,7 +13,7 @@ from datetime import tzinfo
 from typing import Final, NamedTuple
 from zoneinfo import ZoneInfo
 
-from actors.services.web.console.devices.index import NAME_CHARACTERS, VALUES_MAX
+from actors.services.web.console.devices.record import NAME_CHARACTERS, VALUES_MAX
 from actors.services.web.history.follower import VALUE_MAX
 from actors.services.web.history.index import OutputPosition
 from actors.services.web.history.sheet import csv_line, time_cell
@@ -38,9 +38,9 @@ SKEW_S: Final = 300
 """A reading dated outside the chart's period, and more than this from its arrival time, is drawn at its arrival."""
 
 
-def not_charted(config: Config) -> frozenset[str]:
+def not_charted(config: Config, keys: Sequence[str]) -> frozenset[str]:
     """Return the attributes that name a device or date a reading."""
-    names = *config.device_keys, config.web.readings.time, "device", "topic", "edge.publisher"
+    names = *keys, config.web.readings.time, "device", "topic", "edge.publisher"
     return frozenset((*names, *STAMPS, *INTERNAL))
 
 
@@ -89,8 +89,8 @@ type _Points = dict[tuple[int, str | None], _Point]
 class DeviceScan(ABC):
     """Reads a device's readings under one permission, each of them once. Use it in one thread at a time."""
 
-    def __init__(self, config: Config, permitted: NormalForm, device: str) -> None:
-        self._config, self._permitted, self._device = config, permitted, device
+    def __init__(self, config: Config, permitted: NormalForm, keys: Sequence[str], device: str) -> None:
+        self._config, self._permitted, self._keys, self._device = config, permitted, keys, device
         self.read_offsets: dict[int, range] = {}  # the offsets that have been read, by slot
 
     def advance(
@@ -109,7 +109,7 @@ class DeviceScan(ABC):
             return True
         from actors.services.web.console.devices import scanning
 
-        deadline_s, keys = time.monotonic() + SCAN_S, self._config.device_keys
+        deadline_s, keys = time.monotonic() + SCAN_S, self._keys
         for slot in ends.keys() & output.slots().keys():
             segments = [
                 one
@@ -153,8 +153,10 @@ class DeviceScan(ABC):
 class DeviceReadings(DeviceScan):
     """Collects the single readings that have any of some attributes, as lines of CSV with their times."""
 
-    def __init__(self, config: Config, permitted: NormalForm, device: str, names: Sequence[str]) -> None:
-        super().__init__(config, permitted, device)
+    def __init__(
+        self, config: Config, permitted: NormalForm, keys: Sequence[str], device: str, names: Sequence[str]
+    ) -> None:
+        super().__init__(config, permitted, keys, device)
         self._names = [name for name in names if name not in INTERNAL and not name.startswith(HIDDEN)]
         self._zone = ZoneInfo(config.web.readings.timezone)
         self.header = csv_line("device", "time", "received", *self._names)
@@ -169,12 +171,12 @@ class DeviceReadings(DeviceScan):
 class DeviceChart(DeviceScan):
     """Merges a device's values into a bounded number of points."""
 
-    def __init__(self, config: Config, permitted: NormalForm, device: str) -> None:
-        super().__init__(config, permitted, device)
+    def __init__(self, config: Config, permitted: NormalForm, keys: Sequence[str], device: str) -> None:
+        super().__init__(config, permitted, keys, device)
         self._step_ms = 1
         self._series: defaultdict[str, _Points] = defaultdict(dict)
         self._states: defaultdict[str, set[str]] = defaultdict(set)
-        self._skipped = not_charted(config)
+        self._skipped = not_charted(config, keys)
 
     def document(self, names: Sequence[str], since_s: float) -> Document:
         """Return the times, means, minima and maxima of some attributes. `step_s` is 0 if no readings were merged."""

@@ -1,7 +1,8 @@
 """Keeps the index of the devices up to date from the matched output.
 
 The output has no permissions, and two customers may use the same device name. Each distinct `receive` filter therefore
-has an index of its own, as in `history/`, which holds only the readings that match the filter.
+has an index of its own, as in `history/`, which holds only the readings that match the filter. If the filter admits
+several customers, the customer is a part of each name.
 """
 
 import asyncio
@@ -12,19 +13,24 @@ import math
 import sqlite3
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from concurrent.futures import Executor
+from concurrent.futures import Executor, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from actors.services.web.console.devices.index import NAME_CHARACTERS, DeviceIndex, Sighting, transaction
-from actors.services.web.console.devices.lookup import Groupings
+from actors.broker.process.priority import give_way
+from actors.broker.storage.stored_users import stored_device_keys
+from actors.services.web.console.access import Unavailable
+from actors.services.web.console.devices.index import DeviceIndex, transaction
+from actors.services.web.console.devices.lookup import DeviceLookup, Groupings
+from actors.services.web.console.devices.record import NAME_CHARACTERS, Sighting, Stamp
 from actors.services.web.history import follower
 from actors.services.web.history.erasing import apply_erasures
 from actors.services.web.history.index import HISTORY_FOLDER, OutputPosition
 from actors.services.web.output import open_output
+from actors.services.web.users import KnownUsers
 from cluster.config import Config
 from cluster.connection_point.mqtt.payload_rules import topic_reader
 from cluster.errors import KittiwakeError
@@ -49,6 +55,9 @@ FRESH_S = 2.0
 """Minimum time between two updates of an index."""
 WAIT_LIMIT_S = 0.3
 """How long the first requests after a pause wait for the update, before they are answered from the index as it is."""
+IDLE_S = 60.0
+"""Interval for updating the operators' index while nobody looks, and for closing what is no longer used."""
+DIRECTORIES_MAX = 200
 
 
 def folder_of(config: Config) -> Path:
@@ -61,8 +70,8 @@ def _path_of(config: Config, *terms: object) -> Path:
 
 def is_listed(config: Config, device: Mapping[str, Value]) -> bool:
     """Return whether the operators' index, if it is on this machine, has a device with these attribute values."""
-    with contextlib.suppress(sqlite3.Error, OSError):
-        if exists(path := _path_of(config, FORMAT, EVERYTHING_ALLOWED.receives, config.device_keys)):
+    with contextlib.suppress(sqlite3.Error, OSError, KittiwakeError):
+        if exists(path := _path_of(config, FORMAT, EVERYTHING_ALLOWED.receives, stored_device_keys(config))):
             with transaction(path) as index:
                 return tuple(device.values()) in index.by_values(tuple(device))
     return False
@@ -73,17 +82,57 @@ def kept_since_s(config: Config) -> float:
     return time.time() - config.web.history.raw_days * 86_400
 
 
+class Directories:
+    """The directories that are in use. `retired` returns the cluster's retired devices."""
+
+    def __init__(self, config: Config, retired: Callable[[], Awaitable[list[RetiredDevice]]]) -> None:
+        self._config, self._retired = config, retired
+        self.users = KnownUsers(config)
+        self._writer = ThreadPoolExecutor(1, "devices", initializer=give_way)
+        self.open: dict[tuple[str, tuple[str, ...]], Directory] = {}  # by `receive` filter and keys
+
+    async def of(self, permission: Permission) -> Directory:
+        """Return a user's directory, and start its update if one is due. Raises Unavailable."""
+        await self.users.gate()
+        permission = EVERYTHING_ALLOWED if permission.unrestricted_receive else permission
+        terms = permission.receives, (keys := self.users.device_keys(permission))
+        if terms not in self.open:
+            if len(self.open) >= DIRECTORIES_MAX and not permission.unrestricted_receive:
+                raise Unavailable("too many users have the list of devices open; try again in a minute")
+            self.open[terms] = Directory(self._config, permission, keys, self._writer, self._retired)
+        self.open[terms].start_update()
+        return self.open[terms]
+
+    async def tidy(self) -> None:
+        """Update the operators' directory, close the unused ones, and delete the indexes that have expired."""
+        if self._config.output.path is not None:
+            await self.of(EVERYTHING_ALLOWED)
+        for terms, directory in list(self.open.items()):
+            if time.monotonic() - directory.used_s > IDLE_S:
+                self.open.pop(terms).close()
+        with contextlib.suppress(OSError):  # the next update reports a fault of the folder
+            for path in folder_of(self._config).glob(f"{'[0-9a-f]' * 16}.sqlite"):
+                if path.stat().st_mtime < kept_since_s(self._config):
+                    path.unlink()
+
+    async def close(self) -> None:
+        for directory in self.open.values():
+            directory.close()
+        await asyncio.to_thread(self._writer.shutdown, cancel_futures=True)
+
+
 class Directory:
-    """The devices that one `receive` filter admits. `writer` is the single thread that updates all directories."""
+    """The devices that one `receive` filter admits, named by `keys`. The one thread `writer` updates all of them."""
 
     def __init__(
         self,
         config: Config,
         permission: Permission,
+        keys: tuple[str, ...],
         writer: Executor,
         retired: Callable[[], Awaitable[list[RetiredDevice]]],
     ) -> None:
-        self.permitted = certain_form(permission.receive_form)
+        self.permitted, self.keys = certain_form(permission.receive_form), keys
         self.clock_s = 0.0
         """The time up to which the index has every reading. A late index must not make devices look silent."""
         self.is_filling = True
@@ -95,7 +144,8 @@ class Directory:
         self.used_s = time.monotonic()
         self.groupings: Groupings = {}
         self._config, self._writer = config, writer
-        self._path = _path_of(config, FORMAT, permission.receives, config.device_keys)
+        self._path = _path_of(config, FORMAT, permission.receives, keys)
+        self._path_without_customers = _path_of(config, FORMAT, permission.receives, config.device_keys)
         self._format_1_path = _path_of(config, 1, permission.receives, config.web.readings.station)
         self._retired = retired
         self._final_retirements: set[str] = set()
@@ -117,6 +167,15 @@ class Directory:
         self.start_update()
         if self._updating is not None and self._wait_until_s > self.used_s:
             await asyncio.wait([self._updating], timeout=self._wait_until_s - self.used_s)
+
+    async def catch_up(self, limit_s: float) -> bool:
+        """Wait for the update that has started, and return whether the index is up to date."""
+        if self._updating is not None:
+            await asyncio.wait([self._updating], timeout=limit_s)
+        return self._updating is not None and self._updating.done() and not (self.is_filling or self.failure)
+
+    def lookup(self, index: DeviceIndex) -> DeviceLookup:
+        return DeviceLookup(index, self.keys, self.groupings)
 
     def close(self) -> None:
         if self._updating is not None:
@@ -160,6 +219,8 @@ class Directory:
                 output = await asyncio.to_thread(open_output, self._config, self._config.output.commit_age_s / 2)
                 await self._apply_erasures(output)
                 self.clock_s, has_added, has_more = await self.write(partial(self._index_next_rows, output, opened_s))
+                if not has_more and self.keys != self._config.device_keys:
+                    has_added |= await self.write(partial(self._inherit, output))
                 self.version += has_added
                 self.is_filling, self.failure = has_more, ""
             await self.apply_retirements()
@@ -172,20 +233,36 @@ class Directory:
     async def _apply_erasures(self, output: Log | None) -> None:
         if output is None or not output.erasures.requests or output.erasures.digest == self.erasures:
             return
-        keys = self._config.device_keys
-        if await self.write(lambda index: apply_erasures(index.database, output, partial(index.erase, keys))):
+        if await self.write(lambda index: apply_erasures(index.database, output, partial(index.erase, self.keys))):
             self.groupings.clear()
             self.version += 1
         self.erasures = output.erasures.digest
 
+    def _inherit(self, output: Log | None, index: DeviceIndex) -> bool:
+        """Once, add the devices from before the roles named customers, and return whether there were any."""
+        if index.has_inherited:
+            return False
+        if exists(self._path_without_customers):
+            with (
+                contextlib.suppress(sqlite3.DatabaseError),  # a damaged file has nothing to give
+                transaction(self._path_without_customers, writes=True) as former,
+            ):
+                if output is not None:
+                    apply_erasures(former.database, output, partial(former.erase, self._config.device_keys))
+                index.inherit(former, self.keys)
+                return True
+        index.inherit(None, self.keys)
+        return False
+
     def _index_next_rows(self, output: Log | None, opened_s: float, index: DeviceIndex) -> tuple[float, bool, bool]:
         """Index the next rows of each exit point's log. Return the new clock, and whether any were added or remain."""
         config, oldest_s = self._config, kept_since_s(self._config)
+        index.use_coordinates(config.web.readings.latitude, config.web.readings.longitude)
         lag_s = config.output.commit_age_s
         clock_s, has_more, positions = opened_s - 2 * lag_s, False, index.positions()
         if not positions and exists(self._format_1_path) and not any(index.devices(1)):  # a new index inherits
             with contextlib.suppress(sqlite3.DatabaseError), transaction(self._format_1_path) as former:
-                index.add(_sightings_from_format_1(former, config))
+                index.add(_sightings_from_format_1(former, config, self.keys))
                 index.add_gateways(former.gateways().items())
         if output is None:
             return clock_s, False, False
@@ -198,7 +275,7 @@ class Directory:
                 continue
             first = max(first, unread[0].first)
             offsets = range(first, min(first + scanning.step_rows(output, slot, first, span.next), span.next))
-            batches = list(scanning.readings_in(output, slot, offsets, self.permitted, config.device_keys))
+            batches = list(scanning.readings_in(output, slot, offsets, self.permitted, self.keys))
             accepted_us = max((one.time_last_us for one in unread if one.first < offsets.stop), default=0)
             index.add(scanning.sightings_in(batches, ReadingColumns(**msgspec.structs.asdict(config.web.readings))))
             index.advance(slot, OutputPosition(offsets.stop, accepted_us))
@@ -210,7 +287,7 @@ class Directory:
         return clock_s, has_added, has_more
 
 
-def _sightings_from_format_1(former: DeviceIndex, config: Config) -> Iterator[Sighting]:
+def _sightings_from_format_1(former: DeviceIndex, config: Config, keys: tuple[str, ...]) -> Iterator[Sighting]:
     """Yield the devices of an index of format 1, whose readings may have expired. It listed side topics too."""
     # A side topic carries a device's other messages, such as its availability. It is no device of its own.
     reader = topic_reader(config)
@@ -222,8 +299,8 @@ def _sightings_from_format_1(former: DeviceIndex, config: Config) -> Iterator[Si
         if is_side and (device.name == device.topic or not earlier):
             continue
         values = {name: value for name, (value, _) in device.values.items()}
-        name = (device_name(values, config.device_keys) or device.name)[:NAME_CHARACTERS]
+        name = (device_name(values, keys) or device.name)[:NAME_CHARACTERS]
         seen_s = max(earlier) if is_side else device.seen_s
         for at_s in {min(at_s, seen_s) for _, at_s in device.values.values()}:  # one sighting for each arrival time
             then = {name: value for name, (value, own_s) in device.values.items() if min(own_s, seen_s) == at_s}
-            yield Sighting(name, device.publisher, at_s, then, None, device.beats)
+            yield Sighting(name, device.publisher, 0, Stamp(at_s, at_s), then, None, device.beats, at_s)

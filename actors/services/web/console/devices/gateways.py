@@ -6,10 +6,11 @@ import secrets
 import time
 
 from actors.broker.clients.service_login import internal_client
-from actors.services.web.console.devices.directory import WAIT_LIMIT_S, Directory, kept_since_s
+from actors.services.web.console.devices.directory import WAIT_LIMIT_S, Directories, kept_since_s
 from actors.services.web.console.devices.index import DeviceIndex
 from cluster.config import Config
 from cluster.errors import KittiwakeError
+from cluster.users.permission import EVERYTHING_ALLOWED
 
 POLL_S = 2.0
 IDLE_S = 60.0
@@ -18,10 +19,10 @@ TIMEOUT_S = 10.0
 
 
 class Gateways:
-    """Records the connected gateways in `directory`, which must be the one that only operators see."""
+    """Records the connected gateways in the directory that only operators see."""
 
-    def __init__(self, config: Config, directory: Directory) -> None:
-        self._config, self._directory = config, directory
+    def __init__(self, config: Config, directories: Directories) -> None:
+        self._config, self._directories = config, directories
         self._connected: set[str] | None = None
         """The client ids, or None while the web process is not connected itself."""
         self._wanted = asyncio.Event()
@@ -60,7 +61,7 @@ class Gateways:
                     self._connected = {card.publisher for card in cards if "edge" in card.details}
                     self._answered.set()
                     if self._connected:
-                        await self._directory.write(self._record)
+                        await (await self._directories.of(EVERYTHING_ALLOWED)).write(self._record)
                     if time.monotonic() - self._wanted_s > IDLE_S:
                         return self._wanted.clear()
                     await asyncio.sleep(POLL_S)

@@ -6,56 +6,39 @@ transaction. The file outlives the output's rows, so a device stays listed howev
 """
 
 import contextlib
-import math
 import re
 import sqlite3
 import threading
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from functools import lru_cache
-from itertools import batched, pairwise, starmap
+from itertools import batched, starmap
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
-from actors.services.web.coverage import OLD_S_MIN
+from actors.services.web.console.devices.record import NAME_CHARACTERS, Device, Sighting
 from actors.services.web.history.index import OutputPosition
-from actors.services.web.portal.positions import position_in
-from actors.services.web.portal.series import HOUR_S
-from cluster.language.geo import is_position
 from cluster.language.normal import Value
 from cluster.messages.conditions import RetiredDevice
 from cluster.messages.erasures import ErasureRequest
+from cluster.payloads.device_messages import listed_name
 from cluster.payloads.erasures import ErasedDevices
-from cluster.payloads.sparkplug import BIRTH_NUMBER, edge_node_of
-from cluster.payloads.unread import KEPT_BYTES
-from cluster.readings.reading import ReadingColumns
-from cluster.wire.content import CONTENT, about_of, take_content
-from cluster.wire.origin import ORIGIN_CLUSTER
-from cluster.wire.reserved import INTERNAL
-from cluster.wire.results import HIDDEN
+from cluster.payloads.sparkplug import edge_node_of
 
 ROWS_MAX = {"device": 100_000, "topic": 300_000, "gateway": 10_000}
 """The capacity of each table. Beyond it, the rows that have been silent longest are deleted."""
-VALUES_MAX = 200
-"""Maximum number of a device's attributes. Those that it has sent most recently are kept."""
-NAME_CHARACTERS: Final = 256
-"""Longer names, topics and texts are shortened."""
-BEAT_S, BEATS = 10, 9
-"""A device's interval comes from the last BEATS periods of BEAT_S in which it published, so a burst counts once."""
-DEATHS_KEPT: Final = 8
 PAGE_ROWS: Final = 50
 BATCH_ROWS = 100
 """Sightings added at once. Holding thousands of decoded devices would start full garbage collections."""
-AVAILABILITY: Final = ("will", "offline", "online")
-"""The kinds of message that change a device's state, although they are no readings."""
-PUBLISHER: Final = "publisher()"
-"""The publisher's name in the key of a rule."""
 
 Values = tuple[Value, ...]
 Order = Literal["silent", "newest", "name"]
+# In these conditions, the named parameters are the fields of a `Search`.
+_SILENT: Final = """(due < :clock or device.name in (
+    select key from json_each(:silences) join device as alarmed on alarmed.name = key where alarmed.seen <= value))"""
 _ORDERS: Final = {
-    "silent": "due >= :clock, iif(due < :clock, seen, 0), place",
+    "silent": f"not {_SILENT}, iif({_SILENT}, seen, 0), place",
     "newest": "seen desc, place",
     "name": "place",
 }
@@ -68,149 +51,15 @@ pragma synchronous = normal;
 create table if not exists device (name text primary key, seen real, due real, words text, place text, record blob);
 create table if not exists topic (name text, device text, seen real, primary key (name, device));
 create table if not exists gateway (name text primary key, seen real);
+create table if not exists coordinates (latitude text, longitude text);
 create table if not exists upto (slot int primary key, next int, accepted_us int);
 """
 _SEEN_AGAIN: Final = "on conflict do update set seen = max(seen, excluded.seen)"
-# In these two conditions, the named parameters are the fields of a `Search`.
-_MATCH: Final = "device.seen > max(:since, 0) and instr(words, :search) and (not :silent or due < :clock)"
+_MATCH: Final = f"device.seen > max(:since, 0) and instr(words, :search) and (not :silent or {_SILENT})"
 # "0" follows "/", so the range holds the topics below a level.
 _BELOW: Final = (
     "topic.seen > :since and topic.name >= :topic and topic.name < substr(:topic, 1, length(:topic) - 1) || '0'"
 )
-
-
-class Fix(NamedTuple):
-    """A device's position. Of two, the greater is the newer."""
-
-    time_s: float
-    seen_s: float  # when its reading arrived
-    latitude: float
-    longitude: float
-
-
-class Sighting(NamedTuple):
-    """A row of the output, with the last periods of BEAT_S in which its device has published."""
-
-    device: str
-    publisher: str
-    seen_s: float
-    attributes: dict[str, Value]
-    content: str | None  # the attribute CONTENT, which encodes the original MQTT message
-    beats: list[int]
-    fix: Fix | None = None
-
-
-class Device(msgspec.Struct, array_like=True):
-    """What is known of a device. Apart from `values`, `beats` and `fix`, the fields describe its last reading."""
-
-    name: str
-    seen_s: float = 0.0  # 0 while only its availability is known; such a device is not listed
-    publisher: str = ""
-    is_forwarded: bool = False
-    """Whether the publisher is a gateway."""
-    topic: str = ""
-    names: list[str] = []  # the names of its attributes
-    payload: bytes | None = None
-    """The first KEPT_BYTES of the original payload, if the output has it."""
-    payload_bytes: int = 0
-    values: dict[str, tuple[Value, float]] = {}
-    """The last value of each attribute, and when it arrived."""
-    has_more_values: bool = False  # whether VALUES_MAX has displaced any
-    beats: list[int] = []  # the last periods with a reading, each as Unix time // BEAT_S
-    online_s: float = 0.0
-    offline_s: float = 0.0
-    """When it was last announced to be online, and offline."""
-    birth: tuple[float, int] | None = None
-    """The time and the `bdSeq` of a Sparkplug edge node's last birth."""
-    deaths: list[tuple[float, int]] = []  # the same for its last deaths, which may be read before their births
-    node_ended_s: float = 0.0  # for a Sparkplug device, the `ended_s` of its edge node
-    fix: Fix | None = None
-
-    @property
-    def ended_s(self) -> float:
-        """When it last went offline. After a birth, a death with another `bdSeq` is an earlier connection's will."""
-        born_s, current = self.birth or (math.inf, None)
-        deaths = (at_s for at_s, number in self.deaths if number == current or at_s < born_s)
-        return max(self.offline_s, self.node_ended_s, *deaths)
-
-    @property
-    def is_offline(self) -> bool:
-        return (ended_s := self.ended_s) >= self.seen_s and ended_s > self.online_s
-
-    @property
-    def known_values(self) -> dict[str, Value]:
-        """The last value of each attribute, from whichever reading had it, and the publisher."""
-        return {name: value for name, (value, _) in self.values.items()} | {PUBLISHER: self.publisher}
-
-    def position(self, columns: ReadingColumns) -> Fix | None:
-        """Return its newest position. A record of an earlier release has only the coordinates that arrived last."""
-        pair = [self.values.get(name, (None, 0.0)) for name in (columns.latitude, columns.longitude)]
-        is_whole = self.fix is None and pair[0][1] == pair[1][1]
-        place = position_in(self.known_values, columns) if is_whole else None
-        fix = Fix(pair[0][1], pair[0][1], *place) if place else self.fix
-        return fix if fix and is_position(fix.latitude, fix.longitude) else None  # it may have stored a lost fix
-
-    @property
-    def last_reading(self) -> dict[str, Value]:
-        """Only the attributes of the newest reading."""
-        return {name: self.values[name][0] for name in self.names if name in self.values}
-
-    @property
-    def interval_s(self) -> int | None:
-        """The usual time between readings: the longest recent gap but one, which may have been an outage."""
-        gaps = sorted(later - earlier for earlier, later in pairwise(self.beats))
-        return BEAT_S * gaps[-2 if len(gaps) > 2 else -1] if gaps else None
-
-    @property
-    def silent_from_s(self) -> float:
-        """When the device becomes silent. The map draws a hollow marker after as many intervals."""
-        return 0 if self.is_offline else self.seen_s + max(2 * (self.interval_s or HOUR_S), OLD_S_MIN)
-
-    def add(self, row: Sighting) -> bool:
-        """Add a sighting, and return whether it is a reading."""
-        about = about_of({CONTENT: row.content}) if row.content else None
-        number = row.attributes.get(BIRTH_NUMBER)
-        numbered = (row.seen_s, number) if type(number) is int and edge_node_of(_topic_of(row)) else None
-        if about is None or about.kind not in AVAILABILITY:
-            self._add_reading(row)
-            if numbered:
-                self.birth = max(self.birth or numbered, numbered)
-            for name, value in about.names.items() if about else ():
-                self.values.setdefault(name, (value, row.seen_s))
-            return True
-        if about.kind == "online":
-            self.online_s = max(self.online_s, row.seen_s)
-        elif numbered:
-            self.deaths = sorted({*self.deaths, numbered})[-DEATHS_KEPT:]
-        else:
-            self.offline_s = max(self.offline_s, row.seen_s)
-        return False
-
-    def _arrival_s(self, name: str) -> float:
-        _, arrived_s = self.values[name]
-        return arrived_s
-
-    def _add_reading(self, row: Sighting) -> None:
-        self.beats = sorted({*self.beats, *row.beats})[-BEATS:]
-        if row.fix:
-            self.fix = max(self.fix or row.fix, row.fix)
-        names, values, seen_s = _shown_names(tuple(row.attributes)), self.values, row.seen_s
-        for name in names:
-            if seen_s >= self.seen_s or name not in values or self._arrival_s(name) <= seen_s:
-                value = row.attributes[name]
-                is_long = type(value) is str and len(value) > NAME_CHARACTERS
-                values[name] = f"{value:.{NAME_CHARACTERS}}…" if is_long else value, seen_s
-        if len(self.values) > VALUES_MAX:
-            newest_first = sorted(values, key=self._arrival_s, reverse=True)
-            self.values = {name: values[name] for name in newest_first[:VALUES_MAX]}
-            self.has_more_values = True
-        if row.seen_s >= self.seen_s:
-            # A long content continues in other attributes.
-            content = take_content(row.attributes | {CONTENT: row.content}) if row.content else None
-            self.payload = None if content is None else content.payload[:KEPT_BYTES]
-            self.payload_bytes = 0 if content is None else len(content.payload)
-            self.seen_s, self.publisher, self.is_forwarded = row.seen_s, row.publisher, _is_forwarded(row)
-            self.topic, self.names = _topic_of(row), [name for name in names if name in self.values]
 
 
 class Search(NamedTuple):
@@ -227,6 +76,8 @@ class Search(NamedTuple):
     """A level of the topic tree with a slash at its end, or "" for the root."""
     ranks: str | None = None
     """A JSON object with a number for each of the only devices to list. The highest come first."""
+    silences: str = "{}"
+    """A JSON object with the time at which a `silent` alarm started, for each device that has one."""
 
 
 class TopicLevel(NamedTuple):
@@ -253,21 +104,6 @@ def _row_of(device: Device, is_new: bool) -> tuple[object, ...]:
     return device.name, device.seen_s, device.silent_from_s, words, sort_key, _encode(device)
 
 
-@lru_cache(maxsize=64)  # a fleet has few kinds of reading
-def _shown_names(names: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(name for name in names if name not in INTERNAL and not name.startswith(HIDDEN))
-
-
-def _topic_of(sighting: Sighting) -> str:
-    topic = sighting.attributes.get("topic")
-    return topic[:NAME_CHARACTERS] if isinstance(topic, str) else ""
-
-
-def _is_forwarded(sighting: Sighting) -> bool:
-    # A link between clusters passes `edge.publisher` on, but is no gateway itself.
-    return "edge.publisher" in sighting.attributes and ORIGIN_CLUSTER not in sighting.attributes
-
-
 @contextlib.contextmanager
 def transaction(path: Path, *, writes: bool = False) -> Iterator[DeviceIndex]:
     """Open an index for one transaction, and create it if it is missing. Raises sqlite3.Error or OSError."""
@@ -288,15 +124,50 @@ class DeviceIndex:
     def positions(self) -> dict[int, OutputPosition]:
         return {slot: OutputPosition(*rest) for slot, *rest in self._execute("select * from upto")}
 
+    def use_coordinates(self, latitude: str, longitude: str) -> None:
+        """Record which attributes are a position. If others were, discard the positions and read the output again."""
+        if (former := self._execute("select * from coordinates").fetchone()) == (latitude, longitude):
+            return
+        self._execute("delete from coordinates")
+        self._execute("insert into coordinates values (?, ?)", (latitude, longitude))
+        if former is not None:
+            self._save([(msgspec.structs.replace(one, fix=None), False) for one in self.devices() if one.fix])
+            self._execute("delete from upto")
+
     def add(self, sightings: Iterable[Sighting]) -> None:
         nodes: dict[tuple[str, str], set[str]] = {}  # the Sparkplug edge nodes with news, and the names in their deaths
         for batch in map(list, batched(sightings, BATCH_ROWS)):
             self._add(batch)
             for one in batch:
-                if node := edge_node_of(topic := _topic_of(one)):
+                if node := edge_node_of(topic := one.topic):
                     nodes.setdefault(node, set()).update([one.device] if "/NDEATH/" in topic else ())
         for node, names in nodes.items():
             self._pass_on_death(*node, names)
+
+    @property
+    def has_inherited(self) -> bool:
+        return bool(self._execute("pragma user_version").fetchone()[0])
+
+    def inherit(self, former: DeviceIndex | None, keys: Sequence[str]) -> None:
+        """Add what an index without the customers knows. This one, with `keys`, must have read all of the output.
+
+        A former device is left out if the output shows that it stood for another customer's device too.
+        """
+        self._execute("pragma user_version = 1")
+        if former is None:
+            return
+        owners = Counter(listed_name(one.known_values, keys[-1:], one.publisher) for one in self.devices())
+        renamed: dict[str, str] = {}
+        for old in former.devices():
+            name = listed_name(old.known_values | {keys[-1]: old.name}, keys, "")[:NAME_CHARACTERS]
+            new = self.device(name)
+            if owners[old.name] == (new is not None):
+                renamed[old.name] = name
+                self._save([(new.completed_by(old) if new else msgspec.structs.replace(old, name=name), new is None)])
+        topics = former.database.execute("select name, device, seen from topic")
+        rows = ((topic, renamed[device], seen_s) for topic, device, seen_s in topics if device in renamed)
+        self._execute_many(f"insert into topic values (?, ?, ?) {_SEEN_AGAIN}", rows)
+        self.add_gateways(former.gateways().items())
 
     def _pass_on_death(self, group: str, node: str, names: set[str]) -> None:
         """Make an edge node's death cover its devices, because Sparkplug sends no DDEATH for them."""
@@ -334,9 +205,9 @@ class DeviceIndex:
             if sighting.device not in devices:
                 devices[sighting.device] = Device(sighting.device)
             is_reading = devices[sighting.device].add(sighting)
-            if is_reading and (topic := _topic_of(sighting)):
+            if is_reading and (topic := sighting.topic):
                 topics.append((f"{topic}/", sighting.device, sighting.seen_s))
-            if _is_forwarded(sighting):
+            if sighting.is_forwarded:
                 gateways.append((sighting.publisher, sighting.seen_s))
         self._save((device, name not in stored) for name, device in devices.items())
         self._execute_many(f"insert into topic values (?, ?, ?) {_SEEN_AGAIN}", topics)
@@ -396,11 +267,15 @@ class DeviceIndex:
 
     def counts(self, search: Search) -> tuple[int, int]:
         """Return the number of devices that a search finds, and how many of them are silent."""
-        ((total, silent),) = self._select_matching("count(*), total(due < :clock)", search)
+        ((total, silent),) = self._select_matching(f"count(*), total({_SILENT})", search)
         return total, int(silent)
 
     def names(self, search: Search) -> set[str]:
         return {name for (name,) in self._select_matching("name", search)}
+
+    def silent_among(self, devices: Iterable[Device], search: Search) -> set[str]:
+        ranks = msgspec.json.encode({one.name: 0 for one in devices}).decode()
+        return self.names(Search(search.since, search.clock, silent=True, ranks=ranks, silences=search.silences))
 
     def page(self, search: Search, order: Order, number: int) -> list[Device]:
         rest, first = f"order by {_ORDERS[order]}", number * PAGE_ROWS
@@ -420,8 +295,8 @@ class DeviceIndex:
         below = _BELOW if search.topic else "topic.seen > :since"
         statement = f"""
             select substr(rest, 1, instr(rest, '/') - 1) as level, count(distinct device),
-                count(distinct iif(due < :clock, device, null)) as silent, max(seen), count(*) over ()
-            from (select substr(topic.name, length(:topic) + 1) as rest, device, due, topic.seen
+                count(distinct iif(is_silent, device, null)) as silent, max(seen), count(*) over ()
+            from (select substr(topic.name, length(:topic) + 1) as rest, device, {_SILENT} as is_silent, topic.seen
                 from topic join device on device.name = device where {below} and {_match(search)})
             where rest != '' group by level
             order by silent = 0, rtrim(level, '0123456789'), length(level), level limit {PAGE_ROWS}"""

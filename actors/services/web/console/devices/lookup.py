@@ -4,10 +4,12 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from actors.services.web.console.devices.index import NAME_CHARACTERS, PUBLISHER, Device, DeviceIndex, Values
+from actors.services.web.console.devices.index import DeviceIndex, Values
+from actors.services.web.console.devices.record import NAME_CHARACTERS, Device
 from cluster.language.normal import Value
 from cluster.messages.conditions import Device as Identity
-from cluster.payloads.device_messages import FALLBACKS, device_name
+from cluster.payloads.device_messages import OTHER_NAMES, device_name
+from cluster.rules.keys import DeviceKey
 
 REUSED_TIMES: Final = 50
 """A pass over the index is reused for this many times its duration, which bounds the cost of a large fleet."""
@@ -34,7 +36,7 @@ class DeviceLookup:
     def name_of(self, key: Mapping[str, Value]) -> str | None:
         """Return the name of the only device that can have these attribute values."""
         if all(name in key for name in self._keys) and (name := device_name(key, self._keys)):
-            return name[:NAME_CHARACTERS]
+            return name[:NAME_CHARACTERS]  # "" stands for an attribute that the device lacks
         found = self._by_values(tuple(key)).get(tuple(key.values()), []) if key else []
         return found[0] if len(found) == 1 else None
 
@@ -47,6 +49,11 @@ class DeviceLookup:
     def identity(self, device: Device) -> Identity | None:
         """Return the values that name a device, with a further one if they would also select other devices."""
         named = [self._keys] if self._keys[-1] in device.values else []
-        further = (*FALLBACKS, "edge.publisher", PUBLISHER)
-        choices = named + [(*self._keys, one) for one in further if one in device.known_values]
+        choices = named + [(*self._keys, one) for one in OTHER_NAMES if one in device.known_values]
         return next(filter(None, (self.unique_key(device, one) for one in choices)), None)
+
+    def named_key(self, device: Device) -> Identity:
+        """Return the values that stand for a device in `per device(...)`, even if no attributes single it out."""
+        *customers, last = self._keys
+        values = DeviceKey(tuple(customers), last).values(device.last_reading, device.publisher)
+        return dict(zip(self._keys, values, strict=True))

@@ -24,20 +24,14 @@ from actors.services.web.console.devices.charts import (
     is_drawable,
     not_charted,
 )
-from actors.services.web.console.devices.directory import WAIT_LIMIT_S, Directory, folder_of, kept_since_s
+from actors.services.web.console.devices.directory import IDLE_S, WAIT_LIMIT_S, Directories, Directory
 from actors.services.web.console.devices.gateways import Gateways
-from actors.services.web.console.devices.index import (
-    PAGE_ROWS,
-    ROWS_MAX,
-    VALUES_MAX,
-    Device,
-    DeviceIndex,
-    Order,
-    Search,
-)
+from actors.services.web.console.devices.index import PAGE_ROWS, ROWS_MAX, DeviceIndex, Order, Search
 from actors.services.web.console.devices.lookup import DeviceLookup
+from actors.services.web.console.devices.record import VALUES_MAX, Device
 from actors.services.web.console.requests import Body, Name, Route
 from actors.services.web.console.watch import ClusterWatch
+from actors.services.web.portal.recency import overdue_after_s
 from actors.services.web.site import Site
 from cluster.errors import KittiwakeError, RejectedError
 from cluster.language.limits import WIDEST_LIMITS
@@ -50,6 +44,7 @@ from cluster.messages.documents import Document
 from cluster.payloads.reading_time import AHEAD_S
 from cluster.payloads.unread import KEPT_BYTES, format_that_reads
 from cluster.readings.reading import ReadingColumns
+from cluster.rules.keys import Per
 from cluster.rules.subscription import read_subscription
 from cluster.users.permission import EVERYTHING_ALLOWED
 from cluster.wire.results import SEVERITIES
@@ -58,10 +53,7 @@ KEPT_S = 0.9
 """How long an answer is shared among the pages that ask the same."""
 UNCHANGED_TIMES: Final = 6
 """Answers from an unchanged index are kept this many times as long. They still expire, because devices fall silent."""
-IDLE_S = 60.0
-"""Interval for updating the operators' index while nobody looks, and for closing what is no longer used."""
 ALARMS_WAIT_S = 1.5
-DIRECTORIES_MAX = 200
 CHARTS_MAX = 40
 VALUES_LISTED: Final = 4
 ALARMS_LISTED: Final = 2
@@ -106,6 +98,7 @@ class DeviceAlarm(NamedTuple):
     severity: str
     condition: str
     tested: Sequence[str]  # the attributes that its rule tests
+    silent_s: float | None  # when it started, if it is a silence
     is_muted: bool
 
 
@@ -117,7 +110,8 @@ class DeviceValues(NamedTuple):
     name: str
     values: dict[str, Value]
     position: tuple[float, float] | None
-    seen_s: float  # the time of its newest reading
+    seen_s: float  # when its last reading arrived
+    publisher: str
 
 
 class _ChartKey(NamedTuple):
@@ -142,14 +136,11 @@ class DevicesScreen:
             "device-message": Route(self._next_message, _One, for_all=True),
         }
         self._config, self._watch = site.config, watch
-        self._not_charted = not_charted(site.config)
         self._columns = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings))
         # One thread for each kind of long work, so that the console can never take more than two cores.
-        self._writer = ThreadPoolExecutor(1, "devices", initializer=give_way)
+        self.directories = Directories(site.config, self._retired)
         self._scanner = ThreadPoolExecutor(1, "charts", initializer=give_way)
-        self._everything = Directory(site.config, EVERYTHING_ALLOWED, self._writer, self._retired)
-        self._directories = {EVERYTHING_ALLOWED.receives: self._everything}
-        self._gateways = Gateways(site.config, self._everything)
+        self._gateways = Gateways(site.config, self.directories)
         self._charts: dict[_ChartKey, DeviceChart] = {}  # least recently used first
         self._listeners: Counter[str] = Counter()
 
@@ -159,29 +150,17 @@ class DevicesScreen:
                 tasks.create_task(self._gateways.run())
                 while True:
                     await asyncio.sleep(IDLE_S)
-                    await self._tidy()
+                    await self.directories.tidy()
+                    used = self.directories.open.values()
+                    self._charts = {key: one for key, one in self._charts.items() if key.directory in used}
         finally:
-            for directory in self._directories.values():
-                directory.close()
-            for executor in (self._writer, self._scanner):
-                await asyncio.to_thread(executor.shutdown, cancel_futures=True)
+            await self.directories.close()
+            await asyncio.to_thread(self._scanner.shutdown, cancel_futures=True)
 
-    def keep_current(self, caller: Caller) -> None:
+    async def keep_current(self, caller: Caller) -> None:
         """Update the operators' index while one has another screen open, so that this screen need not wait for it."""
         if caller.is_operator and self._config.output.path is not None:
-            self._everything.start_update()
-
-    async def _tidy(self) -> None:
-        if self._config.output.path is not None:
-            await self._everything.refresh()
-        for receives, directory in list(self._directories.items()):
-            if time.monotonic() - directory.used_s > IDLE_S and directory is not self._everything:
-                self._directories.pop(receives).close()
-        self._charts = {key: one for key, one in self._charts.items() if key.directory in self._directories.values()}
-        with contextlib.suppress(OSError):  # the next update reports a fault of the folder
-            for path in folder_of(self._config).glob(f"{'[0-9a-f]' * 16}.sqlite"):
-                if path.stat().st_mtime < kept_since_s(self._config):
-                    path.unlink()
+            await self.directories.of(EVERYTHING_ALLOWED)
 
     async def _retired(self) -> list[RetiredDevice]:
         return await self._watch.answers.get("retired", lambda: self._watch.admin().retired(), 2 * KEPT_S)
@@ -191,13 +170,7 @@ class DevicesScreen:
     async def _directory(self, caller: Caller, *, waits: bool = True) -> Directory:
         if not _past_s(caller):
             raise Forbidden("this user reads no stored publications (the key 'past' of its role), so it has no devices")
-        permission = EVERYTHING_ALLOWED if caller.permission.unrestricted_receive else caller.permission
-        if permission.receives not in self._directories:
-            if len(self._directories) >= DIRECTORIES_MAX:
-                raise Unavailable("too many users have the list of devices open; try again in a minute")
-            self._directories[permission.receives] = Directory(self._config, permission, self._writer, self._retired)
-        directory = self._directories[permission.receives]
-        directory.start_update()
+        directory = await self.directories.of(caller.permission)
         if waits:
             await directory.refresh()
         return directory
@@ -205,10 +178,12 @@ class DevicesScreen:
     async def _cached(self, caller: Caller, key: object, query: Callable[[DeviceIndex, Search], Document]) -> Document:
         """Run a query on the caller's index, and add the `note` that says in which way its answer is incomplete."""
         directory, past_s = await self._directory(caller), _past_s(caller)
+        alarms, _ = await self._alarms_of(caller)
+        silences = json.dumps({name: one.silent_s for name, own in alarms.items() for one in own if one.silent_s})
         state = self._note(directory, caller)
 
         async def ask() -> Document:
-            search, note = Search(time.time() - past_s, directory.clock_s), state
+            search, note = Search(time.time() - past_s, directory.clock_s, silences=silences), state
             document, full = await directory.read(lambda index: (query(index, search), index.full_tables()))
             for table in full:
                 if table != "gateway" or caller.is_operator:
@@ -216,7 +191,7 @@ class DevicesScreen:
                     note += f" The list is at its limit of {limit}, and drops those silent longest."
             return document | {"note": note.strip()}
 
-        cache_key = directory, directory.version, state, past_s, caller.is_operator, key
+        cache_key = directory, directory.version, state, past_s, caller.is_operator, silences, key
         return await self._watch.answers.get(cache_key, ask, UNCHANGED_TIMES * KEPT_S)
 
     def _note(self, directory: Directory, caller: Caller) -> str:
@@ -240,7 +215,8 @@ class DevicesScreen:
 
         async def ask() -> list[Document]:
             connected = await self._gateways.connected()
-            seen = dict.fromkeys(connected or (), time.time()) | await self._everything.read(DeviceIndex.gateways)
+            everything = await self.directories.of(EVERYTHING_ALLOWED)
+            seen = dict.fromkeys(connected or (), time.time()) | await everything.read(DeviceIndex.gateways)
             return [
                 {"name": name, "connected": None if connected is None else name in connected, "since_s": seen[name]}
                 for name in sorted(seen, key=lambda name: (name in (connected or ()), name))
@@ -263,7 +239,7 @@ class DevicesScreen:
         since_s = time.time() - _past_s(caller)
 
         def find(index: DeviceIndex) -> list[Device | None]:
-            lookup = DeviceLookup(index, self._config.device_keys, directory.groupings)
+            lookup = directory.lookup(index)
             return [index.device(lookup.name_of(key) or "") for key in keys]
 
         def describe(one: Device | None) -> DeviceValues | None:
@@ -271,9 +247,8 @@ class DevicesScreen:
                 return None
             values = {name: value for name, (value, at_s) in one.values.items() if at_s > since_s}
             fix = one.position(self._columns)
-            return DeviceValues(
-                one.name, values, (fix.latitude, fix.longitude) if fix and fix.seen_s > since_s else None, one.seen_s
-            )
+            position = (fix.latitude, fix.longitude) if fix and fix.seen_s > since_s else None
+            return DeviceValues(one.name, values, position, one.seen_s, one.publisher)
 
         with contextlib.suppress(KittiwakeError, OSError):  # the Devices screen shows the reason
             if any(keys) and self._config.output.path is not None:
@@ -285,7 +260,7 @@ class DevicesScreen:
         """Return only the names of `devices_of`, which is fast enough for the alarms of a whole fleet."""
 
         def find(index: DeviceIndex) -> list[str | None]:
-            names = list(map(DeviceLookup(index, self._config.device_keys, directory.groupings).name_of, keys))
+            names = list(map(directory.lookup(index).name_of, keys))
             ranks = json.dumps(dict.fromkeys(filter(None, names), 0))
             listed = index.names(Search(time.time() - _past_s(caller), 0, ranks=ranks))
             return [name if name in listed else None for name in names]
@@ -294,11 +269,12 @@ class DevicesScreen:
         return await directory.read(find)
 
     async def identity(self, caller: Caller, name: str) -> Identity | None:
-        """Return the attribute values that select only this one of the caller's devices, if there are any."""
+        """Return the attribute values that select only this one of the caller's devices, or None if it has no such."""
 
         def find(index: DeviceIndex) -> Identity | None:
             device = _visible(index, name, time.time() - _past_s(caller))
-            return DeviceLookup(index, self._config.device_keys, directory.groupings).identity(device)
+            lookup = directory.lookup(index)
+            return lookup.identity(device) or lookup.named_key(device)
 
         with contextlib.suppress(Forbidden, RejectedError):
             directory = await self._directory(caller)
@@ -323,14 +299,10 @@ class DevicesScreen:
         rules = {one["name"]: read_subscription(one["text"], WIDEST_LIMITS)[1] for one in await admin.conditions()}
 
         def find(index: DeviceIndex) -> dict[str, Identity | None]:
-            device, lookup = _visible(index, asked.device, 0), DeviceLookup(index, self._config.device_keys, {})
+            device, lookup = _visible(index, asked.device, 0), DeviceLookup(index, directory.keys, {})
             if (identity := lookup.identity(device)) is None:
                 raise RejectedError("no attribute tells this device from the others; use `kittiwake condition retire`")
-            key_names = {
-                name: [getattr(one, "name", str(one)) for one in rule.per.parts]
-                for name, rule in rules.items()
-                if rule and rule.per
-            }
+            key_names = {name: _key_names(rule.per) for name, rule in rules.items() if rule and rule.per}
             others = {name: lookup.unique_key(device, per) for name, per in key_names.items() if identity.keys() - per}
             return others | {"": identity}  # "" is all rules and the row: last, so a failed request can be repeated
 
@@ -341,7 +313,7 @@ class DevicesScreen:
         return {"rules": affected}
 
     async def _list(self, caller: Caller, asked: _List) -> Document:
-        words = asked.search.strip().casefold()
+        words, keys = asked.search.strip().casefold(), (await self._directory(caller, waits=False)).keys
         ranks = None
         if asked.state == "alarm":
             alarms, _ = await self._alarms_of(caller)
@@ -353,11 +325,15 @@ class DevicesScreen:
             levels, more_levels = index.levels(search)
             pages = -(-found // PAGE_ROWS)
             page = max(min(asked.page, pages - 1), 0)
+            devices = index.page(search, asked.order, page)
+            silent = index.silent_among(devices, search)
             return {
                 "found": found,
                 "page": page,
                 "pages": pages,
-                "devices": [self._row(one, search, is_brief=True) for one in index.page(search, asked.order, page)],
+                "devices": [
+                    self._row(one, keys, search, is_brief=True) | {"silent": one.name in silent} for one in devices
+                ],
                 "levels": [level._asdict() for level in levels],
                 "more_levels": more_levels,
             }
@@ -383,28 +359,34 @@ class DevicesScreen:
             "gateways": matching[:PAGE_ROWS],
             "more_gateways": len(matching[PAGE_ROWS:]),
             "cut_off": [one["name"] for one in gateways if one["connected"] is False and one["name"] in used],
-            "station": ", ".join(self._config.device_keys),
+            "station": ", ".join(keys),
         }
 
-    def _row(self, device: Device, search: Search, *, is_brief: bool = False) -> Document:
-        """Describe a device with its last values, useful ones first. A brief row has a few, none `not_charted`."""
-        skipped, fix, names = self._not_charted, device.position(self._columns), self._columns
+    def _row(self, device: Device, keys: Sequence[str], search: Search, *, is_brief: bool = False) -> Document:
+        """Describe a device with its newest values, useful ones first. A brief row has a few, none `not_charted`."""
+        skipped, fix, names = not_charted(self._config, keys), device.position(self._columns), self._columns
         if fix and fix.seen_s <= search.since:
             fix = None
         unlisted = skipped | {names.latitude, names.longitude} if fix else skipped
         shown = [
-            (name in skipped, display_rank(name, value, device.values, self._config), name, value, seen_s)
+            (name in skipped, display_rank(name, value, device.values, self._config), name, value)
             for name, (value, seen_s) in device.values.items()
             if seen_s > search.since and not (is_brief and name in unlisted)
         ]
+        stale_before_s = search.clock - overdue_after_s(device.interval_s)
         values = [
-            {"name": name, "text": _text(value), "seen_s": seen_s, "charted": not is_skipped and is_drawable(value)}
-            for is_skipped, _, name, value, seen_s in sorted(shown)[: VALUES_LISTED if is_brief else None]
+            {
+                "name": name,
+                "text": _text(value),
+                "time_s": (time_s := device.stamp_of(name).time_s),
+                "stale": time_s < stale_before_s,
+                "charted": not is_skipped and is_drawable(value),
+            }
+            for is_skipped, _, name, value in sorted(shown)[: VALUES_LISTED if is_brief else None]
         ]
         return {
             "name": device.name,
             "seen_s": device.seen_s,
-            "silent": device.silent_from_s < search.clock,
             "gateway": device.publisher if device.is_forwarded else None,
             "offline_s": device.ended_s if device.is_offline else None,
             "position": fix and {"lat": fix.latitude, "lon": fix.longitude, "time_s": fix.time_s},
@@ -412,10 +394,13 @@ class DevicesScreen:
         }
 
     async def _device(self, caller: Caller, asked: _One) -> Document:
+        keys = (await self._directory(caller, waits=False)).keys
+
         def query(index: DeviceIndex, search: Search) -> Document:
             device = _visible(index, asked.device, search.since)
             attributes = device.last_reading
-            return self._row(device, search) | {
+            return self._row(device, keys, search) | {
+                "silent": bool(index.silent_among([device], search)),
                 "interval_s": device.interval_s,
                 "has_more_values": device.has_more_values,
                 "message": _message(device.publisher, device.seen_s, attributes, device.payload, device.payload_bytes),
@@ -445,11 +430,13 @@ class DevicesScreen:
         async def ask() -> Document:
             since_s = time.time() - past_s
             device, ends = await directory.read(lambda one: (_visible(one, asked.device, since_s), one.positions()))
-            values = self._row(device, Search(since_s, directory.clock_s))["values"]
+            values = self._row(device, directory.keys, Search(since_s, directory.clock_s))["values"]
             first = self._first_lines(device, [one["name"] for one in values if one["charted"]], tested)
             names = first if asked.names is None else asked.names
             period, since_s = _period_of(asked, device.seen_s, since_s)
-            chart = self._charts.pop(key, None) or DeviceChart(self._config, directory.permitted, asked.device)
+            chart = self._charts.pop(key, None) or DeviceChart(
+                self._config, directory.permitted, directory.keys, asked.device
+            )
             self._charts[key] = chart
             if len(self._charts) > CHARTS_MAX:  # the permission with the most charts has to read one again
                 ((busiest, _),) = Counter(one.directory for one in self._charts).most_common(1)
@@ -490,7 +477,7 @@ class DevicesScreen:
             raise Unavailable("the list of devices is not up to date, so the newest readings could be missing")
         seen_s, read = asked.cursor or (device.seen_s, {})
         period, since_s = _period_of(asked, seen_s, since_s)
-        scan = DeviceReadings(self._config, directory.permitted, asked.device, asked.names)
+        scan = DeviceReadings(self._config, directory.permitted, directory.keys, asked.device, asked.names)
         scan.read_offsets = {slot: range(*bounds) for slot, bounds in read.items()}
         async with directory.scanning:
             loop = asyncio.get_running_loop()
@@ -503,7 +490,7 @@ class DevicesScreen:
         directory, since_s = await self._directory(caller), time.time() - _past_s(caller)
         device = await directory.read(lambda index: _visible(index, asked.device, since_s))
         # Several devices may share a topic.
-        identity = {name: device.last_reading.get(name) for name in ("topic", *self._config.device_keys, "device")}
+        identity = {name: device.last_reading.get(name) for name in ("topic", *directory.keys, "device")}
         if not device.topic:
             raise RejectedError("this device publishes attributes without a topic, and has no payload")
         if self._listeners[caller.name] >= LISTENERS_PER_USER or self._listeners.total() >= LISTENERS_MAX:
@@ -533,6 +520,11 @@ def _period_of(asked: _Chart, seen_s: float, since_s: float) -> tuple[tuple[floa
         raise RejectedError("the chart's period must end after it starts")
     period = asked.period or (seen_s - asked.hours * 3600, math.inf)
     return period, max(since_s, period[0] - (AHEAD_S if asked.period else 0))
+
+
+def _key_names(per: Per) -> list[str]:
+    """Return the attributes by which a rule knows a device. There are none for `device(...)`, which takes any."""
+    return [] if per.device else [getattr(one, "name", str(one)) for one in per.parts]
 
 
 def _may_retire(caller: Caller) -> bool:

@@ -3,9 +3,6 @@
 
 /** Where levels 1, 2 and 3 begin, as multiples of a proportional limit. A value exactly at a step is in the level below. */
 export const STEPS = [0.5, 1, 2];
-const DAY_S = 86_400;
-/** A reading is stale after twice its station's reporting interval, but at least this many seconds. */
-const OLD_S_MIN = 120;
 /** Where levels 1, 2 and 3 begin for a limit that is not proportional, as `excess`. */
 const RANGE_STEPS = [-0.25, 0, 1];
 const NAMES = new Intl.Collator(undefined, { numeric: true });
@@ -136,28 +133,29 @@ export function covers(area, latitude, longitude) {
  * @param {Quantity} quantity
  * @param {Limit | null} limit
  * @param {number} wallClock
+ * @param {Map<string, number>} silences when each station's `silent` alarm started
  * @returns {Scene}
  */
-export function sceneOf(picture, quantity, limit, wallClock) {
-  const clock = picture?.clock ?? wallClock;
-  const past = wallClock - clock > DAY_S;
-  const now = past ? clock : wallClock;
+export function sceneOf(picture, quantity, limit, wallClock, silences) {
+  const past = picture?.replay ?? false;
+  const now = past ? (picture?.clock ?? wallClock) : wallClock;
   /** @type {Mark[]} */
   const marks = [];
   for (const row of picture?.rows.values() ?? []) {
-    const [name, latitude, longitude, time, intervalS, newest] = row;
+    const [name, latitude, longitude, time, staleAfterS, newest] = row;
     if (!covers(picture?.question.area ?? null, latitude, longitude)) continue;
     const value = valueOver(row, limit?.hours ?? 1);
     // During a replay, a reading ahead of the clock is left over from an earlier run.
-    const old = (past ? Math.abs(now - time) : now - time) > Math.max(2 * intervalS, OLD_S_MIN);
+    const isStale = (past ? Math.abs(now - time) : now - time) > staleAfterS;
+    const old = isStale || time <= (silences.get(name) ?? -Infinity);
     const placed = latitude !== null && longitude !== null;
     const [own, state] = [limitFor(limit, row), typeof newest === "number" ? null : newest];
     const level = levelOf(value, own);
     /** @type {Mark["place"]} */
     const place = placed ? [latitude, longitude] : null;
     const located = row[9] ?? time;
-    const lost = placed && Math.min(time, now) - located > Math.max(2 * intervalS, OLD_S_MIN);
-    marks.push({ name, quantity: quantity.name, place, located, lost, time, value, state, limit: own, level, old, row });
+    const lost = placed && Math.min(time, now) - located > staleAfterS;
+    marks.push({ name, customer: row[10], quantity: quantity.name, place, located, lost, time, value, state, limit: own, level, old, row });
   }
   /** @type {Map<State | null, number>} */
   const counts = new Map();

@@ -54,6 +54,9 @@ export function worstStations(scene) {
     </ol>`;
 }
 
+/** @param {Mark | undefined} mark */
+export const customerOf = (mark) => (mark?.customer ? html` <small class="muted">${mark.customer}</small>` : "");
+
 /**
  * @param {Mark} mark
  * @param {Scene} scene
@@ -69,7 +72,7 @@ function row(mark, { quantity, now, marks }) {
   const hasAge = mark.old || quantity.name === POSITION;
   const remark = hasAge ? ageText(Math.max(1, now - mark.time)) : lost || ((value ?? state) === null ? say("no-mean") : "");
   const side = (value ?? 0) < (limit?.low ?? -Infinity) ? "below" : "above";
-  return html`<bdi class="cut">${flag(severityOf([mark]))}${mark.name}</bdi>
+  return html`<bdi class="cut">${flag(severityOf([mark]))}${mark.name}${customerOf(mark)}</bdi>
     ${remark || state !== null ? html`<span class="muted ${lost ? "" : "cut"}">${remark}</span>` : bar}
     <span class="pill ${classOf(mark)}">${markText(mark)}</span>
     <span class="spoken">${quantity.unit} ${isBeyond(mark) ? say(side) : ""}</span>`;

@@ -111,7 +111,7 @@ export class Live {
       for (const row of frame.all ?? frame.new) rows.set(row[0], row);
       for (const name of frame.gone ?? []) rows.delete(name);
       if (frame.new && frame.clock !== this.picture?.clock) this.#noteStep(frame.clock);
-      this.picture = { question: this.#answer.question, rows, others, note, clock: frame.clock };
+      this.picture = { question: this.#answer.question, rows, others, note, clock: frame.clock, replay: frame.replay };
     }
   }
 

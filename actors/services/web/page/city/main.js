@@ -12,7 +12,7 @@ import { asksForLogin } from "./login.js";
 import { CityMap } from "./map.js";
 import { loadModule } from "./modules.js";
 import { betterQuantity, isQuantityFixed, lacksMeans } from "./opening.js";
-import { alarmCounts, followAlarms, listedZones, severityOf } from "./severity.js";
+import { alarmCounts, followAlarms, listedZones, severityOf, silences } from "./severity.js";
 import { legend, sentence, summary } from "./summary.js";
 import { isAir, loadWords, nameOf, say } from "./words.js";
 /** @import { About, Choose, Limit, Picture, Quantity, Scene } from "./types" */
@@ -158,7 +158,7 @@ function draw() {
   const chosen = quantityNamed(choices.quantity);
   limits.set(chosen, chosenLimit(chosen, choices));
   const wallClock = live.status && live.lostSince === null ? live.status.now : Date.now() / 1000;
-  const currentScene = () => sceneOf(picture, quantity, limits.get(quantity) ?? null, wallClock);
+  const currentScene = () => sceneOf(picture, quantity, limits.get(quantity) ?? null, wallClock, silences());
   let scene = currentScene();
   if (quantity === chosen && choices.limit === null && lacksMeans(scene)) {
     limits.set(chosen, null);

@@ -20,6 +20,9 @@ export const listedZones = () => brief.document?.zones;
 /** @returns {"nothing" | "alarms" | "stations" | undefined} as `Notifiable` in actors/services/web/notifiable.py */
 export const notifiable = () => brief.document?.notifies;
 
+/** @returns {Map<string, number>} when each station's alarm for silence started */
+export const silences = () => new Map(brief.document?.silent);
+
 /** Return the highest severity among these stations' alarms, or "". @param {{name: string}[]} some */
 export const severityOf = (some) => SEVERITIES.find((one) => some.some(({ name }) => stations.get(name) === one)) ?? "";
 

@@ -5,6 +5,7 @@ import { SPANS_DAYS } from "./choices.js";
 import { tabs } from "./controls.js";
 import { Refreshed } from "./fetching.js";
 import { classOf, levelOf, limitFor, valueOver } from "./levels.js";
+import { customerOf } from "./list.js";
 import { stateHistory } from "./states.js";
 import { limitText } from "./summary.js";
 import { POSITION, ageText, boundsText, durationText, exact, markText, rounded, say, symbolOf, timeText } from "./words.js";
@@ -41,7 +42,9 @@ export function stationPanel(scene, station, days, alarms, choose, redraw) {
   const { quantity, limit } = scene;
   const mark = scene.marks.find(({ name }) => name === station);
   const query = new URLSearchParams({ station, quantity: quantity.name, days: `${days}` });
-  const until = Math.ceil(Math.max(scene.now, ...(mark && !scene.past ? [mark.time, mark.located] : [])));
+  // The period of a station that has long been silent ends with its newest reading, or its chart could be empty.
+  const newest = mark && !scene.past ? Math.max(mark.time, mark.located) : scene.now;
+  const until = Math.ceil(scene.now - newest > DAY_S ? newest : Math.max(scene.now, newest));
   remember(`${quantity.name} ${station}`, mark);
   const settling = performance.now() - seen.atMs < HISTORY_LAG_MS || stored.document?.filling;
   const hasValues = quantity.name !== POSITION;
@@ -75,7 +78,7 @@ export function stationPanel(scene, station, days, alarms, choose, redraw) {
     <div class="headline">
       ${mark ? html`<span class="disc ${classOf(mark)}">${markText(mark)}</span>` : ""}
       <div>
-        <h3 tabindex="-1"><bdi>${station}</bdi></h3>
+        <h3 tabindex="-1"><bdi>${station}${customerOf(mark)}</bdi></h3>
         <p class="muted" ?hidden=${mark && !hasValues}>
           ${symbolOf(quantity.name)} ${quantity.unit} ·
           ${mark ? `${kind} · ${timeText(mark.time, "short")}` : say("not-in-picture")}

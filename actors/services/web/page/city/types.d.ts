@@ -9,8 +9,9 @@ export type Change = [time: number, state: State];
 
 /** As `StationRow` in actors/services/web/portal/series.py. */
 export type Row = [
-  name: string, latitude: number | null, longitude: number | null, time: number, intervalS: number,
+  name: string, latitude: number | null, longitude: number | null, time: number, staleAfterS: number,
   value: number | State, mean8Hours: number | null, mean24Hours: number | null, groups: string[], located: number | null,
+  customer: string,
 ];
 
 /** A lower bound, an upper bound (`value`), or both. */
@@ -60,6 +61,7 @@ export interface Picture {
   rows: Map<string, Row>;
   others: [name: string, latitude: number | null, longitude: number | null][];
   clock: number | null;
+  replay: boolean;
   note: "refused" | "crowded" | null;
 }
 
@@ -78,6 +80,8 @@ export interface Status {
 /** A station compared with a limit. `value` is null if the mean lacks data; `level` is also null without a limit. */
 export interface Mark {
   name: string;
+  /** Empty unless the visitor is logged in, and sees several customers. */
+  customer: string;
   quantity: string;
   place: Place | null;
   /** The time of `place`, which may come from another reading. */
@@ -94,7 +98,7 @@ export interface Mark {
   row: Row;
 }
 
-/** The input of one render. `now` is the wall clock, or the readings' clock if they are in the `past`. */
+/** The input of one render. `now` is the wall clock, or the clock of a replay of the `past`. */
 export interface Scene {
   picture: Picture | null;
   quantity: Quantity;

@@ -17,9 +17,6 @@ export const thresholds = () => (alarms.answered?.device === chosen("device") &&
 
 export const activeCount = () => (alarms.answered?.device === chosen("device") && alarms.data?.found) || 0;
 
-/** Return whether a condition reports the device as silent. @param {string} device */
-export const isSilent = (device) => alarms.answered?.device === device && alarms.data?.alarms.some((/** @type {any} */ one) => one.silent);
-
 /** @param {string} device */
 export function view(device) {
   if (alarms.answered?.device !== device) return nothing;

@@ -94,7 +94,7 @@ export function view() {
     ${one ? html`
       <section class="card stack">
         <div class="controls">
-          <h2 class="device-name"><bdi>${one.name}</bdi> ${stateView({ ...one, alarm_count: alarms.activeCount(), silent: one.silent || alarms.isSilent(one.name) }, one.cut_off)}</h2>
+          <h2 class="device-name"><bdi>${one.name}</bdi> ${stateView({ ...one, alarm_count: alarms.activeCount() }, one.cut_off)}</h2>
           ${one.may_retire ? html`<button @click=${() => retire(one.name)}>Retire…</button>` : nothing}
         </div>
         <p class="muted">
@@ -163,12 +163,12 @@ function chartView(seenS) {
 
 /** @param {any} one */
 function valuesView({ values, has_more_values }) {
-  const row = (/** @type {any} */ { name, text, seen_s }) =>
-    html`<tr><th scope="row"><bdi>${name}</bdi></th><td><bdi class="code">${text}</bdi></td><td class="number">${ago(seen_s)}</td></tr>`;
+  const row = (/** @type {any} */ { name, text, time_s, stale }) =>
+    html`<tr><th scope="row"><bdi>${name}</bdi></th><td><bdi class="code">${text}</bdi></td><td class="number ${stale ? "warn" : ""}">${ago(time_s)}</td></tr>`;
   return html`<section class="card stack">
     <h2>Last values</h2>
     <table class="last-values" aria-label="Last values">
-      <thead><tr><th>Attribute</th><th>Value</th><th class="number">Received</th></tr></thead>
+      <thead><tr><th>Attribute</th><th>Value</th><th class="number">Taken</th></tr></thead>
       <tbody>${values.map(row)}</tbody>
     </table>
     ${has_more_values ? html`<p class="muted">It has sent more attributes than the newest ${values.length}, which are kept.</p>` : nothing}

@@ -84,13 +84,16 @@ function controlsView() {
   </div>`;
 }
 
+/** A stale value has its age, because the device may have been seen since. @param {any} value */
+const valueView = ({ name, text, time_s, stale }) => device.pairView(name, stale ? `${text} (${ago(time_s)})` : text);
+
 /** @param {any} answer */
 function tableView({ devices, found, page, pages, cut_off, station }) {
   const row = (/** @type {any} */ one) => html`<tr>
     <th scope="row"><a href=${link("devices", { device: one.name })}><bdi>${one.name}</bdi></a>${one.alarm_count ? badgesView(one) : nothing}</th>
     <td>${device.stateView(one, cut_off)}</td>
     <td class="number">${ago(one.seen_s)}</td>
-    <td><span class="attributes">${one.position ? device.pairView("position", device.positionText(one.position)) : nothing}${one.values.map((/** @type {any} */ { name, text }) => device.pairView(name, text))}</span></td>
+    <td><span class="attributes">${one.position ? device.pairView("position", device.positionText(one.position)) : nothing}${one.values.map(valueView)}</span></td>
   </tr>`;
   const turn = (/** @type {string} */ title, /** @type {number} */ to) =>
     html`<button ?disabled=${to < 0 || to >= pages} @click=${() => choose({ page: String(to) })}>${title}</button>`;
@@ -107,7 +110,7 @@ function tableView({ devices, found, page, pages, cut_off, station }) {
     </table>
     <p class="muted">
       A device is named by <code>${station}</code> or <code>device</code>, or else by its topic or client id.
-      It is silent once it is reported offline, or after two of its usual intervals without a reading, and at least two minutes.
+      It is silent once it is reported offline or has an alarm for silence, or after two of its usual intervals without a reading, and at least two minutes.
       A condition with a shorter limit raises its alarm earlier.
     </p>`;
 }

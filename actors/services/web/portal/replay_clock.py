@@ -1,10 +1,10 @@
-"""Derives the live map's current time from the timestamps of the readings.
+"""Follows the time of a replay, in which readings arrive long after they were taken.
 
-Each measured quantity has its own clock, which follows the newest reading and ignores sensors with a wrong time.
+Each measured quantity has its own clock, which follows the newest replayed reading.
 
-A station *dissents* if its series restarts far behind the clock, or if its reading is far ahead of both the clock and
-the cluster's time. A few dissenters mean wrong sensor clocks, and a majority means a restarted replay. The clock
-therefore jumps only if more stations agree on another time than on the current one.
+A station *dissents* if its series restarts far behind the clock. A few dissenters mean wrong sensor clocks, and a
+majority means a restarted replay. The clock therefore goes back only if more stations agree on another time than on the
+current one.
 """
 
 import statistics
@@ -16,30 +16,28 @@ CURRENT_S = 24 * HOUR_S
 """Two stations' clocks count as agreeing if their readings' timestamps are at most this far apart."""
 
 
-class CityClock:
-    """Derives the map's current time from the newest readings in `series`, a mapping that the caller updates."""
+class ReplayClock:
+    """Derives a replay's time from the newest readings in `series`, a mapping that the caller updates."""
 
     def __init__(self, series: Mapping[str, StationSeries]) -> None:
         self.time_s: float | None = None
-        """The time that the map shows, in Unix seconds. None before the first reading."""
+        """The time that the replay has reached, in Unix seconds. None before the first replayed reading."""
         self._series = series
         self._dissenters: set[str] = set()
 
-    def add(self, series: StationSeries, accepted_s: float, *, started_again: bool) -> None:
-        """Update the clock with a station's newest reading, which the cluster accepted at `accepted_s`."""
+    def add(self, series: StationSeries, *, started_again: bool) -> None:
+        """Update the clock with a station's newest reading, which is a replayed one."""
         time_s = series.newest.time_s
         clock_s = time_s if self.time_s is None else self.time_s
-        # An old reading is merely late, unless its series has restarted or the clock itself is in the future.
-        may_be_right = started_again or series.name in self._dissenters or clock_s > accepted_s + CURRENT_S
-        is_far_ahead = time_s > max(clock_s, accepted_s) + CURRENT_S
-        if (may_be_right and time_s < clock_s - RESTART_S) or is_far_ahead:
+        # An old reading is merely late, unless its series has restarted.
+        if (started_again or series.name in self._dissenters) and time_s < clock_s - RESTART_S:
             self._dissenters.add(series.name)
         else:
             self._dissenters.discard(series.name)
             self.time_s = max(clock_s, time_s)
 
     def vote(self) -> None:
-        """Reset the map's time if most stations with live data report a very different one."""
+        """Set the clock back if most stations with live data report a much earlier time."""
         if not self._dissenters or self.time_s is None:
             return
         times = {name: one.newest.time_s for name, one in self._series.items() if one.publisher is not None}
