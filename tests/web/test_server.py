@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import hashlib
 import json
+import re
 import socket
 import ssl
 import sys
@@ -95,11 +96,13 @@ async def test_every_file_is_served_and_nothing_else_and_only_the_map_may_be_emb
             if path.suffix in (".js", ".css", ".json"):
                 answer = await http.get(f"/{site.files.digest}/{path.relative_to(files.FOLDER)}")
                 served, stored = await answer.read(), path.read_bytes()
-                if path.suffix == ".json" or path.parent == VENDORED:
+                if path.suffix == ".json" or (path.suffix == ".js" and path.parent == VENDORED):
                     assert served == stored
-                for line, original in zip(served.split(b"\n"), stored.split(b"\n"), strict=True):
-                    is_kept = line == original or (path.suffix == ".css" and line in original)
-                    assert is_kept or (not line and original.lstrip().startswith((b"//", b"/*", b"*")))
+                elif path.suffix == ".css":
+                    assert served.split() == re.sub(rb"(?s)/\*.*?\*/", b"", stored).split()
+                else:
+                    for line, original in zip(served.split(b"\n"), stored.split(b"\n"), strict=True):
+                        assert line == original or (not line and original.lstrip().startswith((b"//", b"/*", b"*")))
         script = await (await http.get(f"/{site.files.digest}/city/map.js")).text()
         assert "@param" not in script
         for path in ("/app.css", "/000000000000/app.css", f"/{site.files.digest}/..%2Fserver.py"):
