@@ -172,13 +172,14 @@ class MuteState(msgspec.Struct):
 
 
 def has_values(attributes: Mapping[str, Any], device: Mapping[str, Any], *, exact: bool = False) -> bool:
-    """Return whether the attributes include a device's values; see `Mute.exact`."""
+    """Return whether the attributes include a device's values, of which "" is a missing one. See `Mute.exact`."""
     convert = _as_key if exact else _as_name
-    if not device.keys() <= attributes.keys() and (named := device_named_by(attributes)):
+    own = {name: value for name in device if (value := attributes.get(name)) is not None}
+    if len(own) < len(device) and (named := device_named_by(attributes)):
         # Such a result has its device's name in the key, whichever attribute or publisher has supplied it.
         attribute, name = named
-        attributes = dict.fromkeys(device, "") | {attribute: name, PUBLISHER: name} | dict(attributes)
-    return all(convert(attributes.get(name)) == convert(value) for name, value in device.items())
+        own = {attribute: name, PUBLISHER: name} | own
+    return all(convert(own.get(name, "")) == convert(value) for name, value in device.items())
 
 
 def _as_key(value: object) -> object:

@@ -15,6 +15,7 @@ Results other than active alarms expire after `folding.forget_s`, so that abando
 """
 
 import math
+from itertools import islice
 from typing import Any, NamedTuple
 
 import msgspec
@@ -112,9 +113,13 @@ class ResultWriter:
         if self._definition.kind != "shared":
             take_content(reading)  # otherwise MQTT subscribers would get the sensor's raw payload instead of the result
             reading = key_values | reading
-        if self._device and facts.key and station_name(own := reading.get(self._device.name)):
-            # The key has a name even for a reading without this attribute, which a role that tests it may not receive.
-            key_values[self._device.name] = own
+        if self._device and facts.key:
+            # The key has a name even for readings without this attribute, which a role that tests it may not receive.
+            # So only the result's own reading proves it.
+            if station_name(own := reading.get(self._device.name)):
+                key_values[self._device.name] = own
+            elif facts.what == "report":
+                reading[self._device.name] = facts.key[len(self._device.customers)]
         added = fact_attributes(self._definition.name, self._scope, facts)
         if self._definition.severity:
             added[SEVERITY_ATTRIBUTE] = self._definition.severity
@@ -148,7 +153,8 @@ class ResultWriter:
         values = iter(facts.key)
         for part in self._rule.per.parts if self._rule.per else ():
             if isinstance(part, DeviceKey):
-                named |= {name: value for name in part.customers if (value := next(values)) != ""}
+                customers = zip(part.customers, islice(values, len(part.customers)), strict=True)
+                named |= {name: value for name, value in customers if value != ""}
             value = next(values)
             if isinstance(part, AttributeKey):
                 named[part.name] = value

@@ -4,6 +4,8 @@ The three sets are disjoint and together cover every input. `normalise.py` combi
 under construction, which maps each attribute to its atoms.
 """
 
+from collections.abc import Sequence
+
 from cluster.language import geo
 from cluster.language.combine import Atoms, combine, member
 from cluster.language.holds import kinds_of
@@ -120,7 +122,7 @@ def _single(atom: Kinds | Interval | StringInterval | OneOf | Pattern) -> list[D
     return [{atom.attribute: (atom,)}]
 
 
-def _drafts(*conjunctions: list[AnyAtom]) -> list[Draft]:
+def _drafts(*conjunctions: Sequence[AnyAtom]) -> list[Draft]:
     """Simplify the tests on each attribute of each conjunction, and drop the conjunctions that can never be true."""
     drafts: list[Draft] = []
     for atoms in conjunctions:

@@ -167,8 +167,14 @@ async def test_the_maps_history_keeps_its_stations_when_the_roles_begin_to_name_
     expire(tmp_path / "output", 0, 6)
     write(tmp_path, [reading(180, 8, "same", customer="bolt")])  # after a restart, it is seen first
     assert await charts(tmp_path) == expected | {"same (2)": [9, 8]}
-    erase(LocalDisk(tmp_path / "output"), "bolt, same", until_us=ACCEPTED_US, keys=("customer", "station"))
-    assert await charts(tmp_path) == {"own": [1, 2], "silent": [1], "same": [2]}
+
+    set_users(tmp_path, {"public": {"receive": "all"}, "local": {"receive": 'site == "{user}"'}})
+    write(tmp_path, [reading(240, 7, "same", customer="bolt", site="north")])
+    expire(tmp_path / "output", 0, 7)
+    assert await charts(tmp_path) == expected | {"same (2)": [9, 8, 7]}
+    for until_us in (ACCEPTED_US, ACCEPTED_US + 1):  # repeating it must not reach the other customer's device
+        erase(LocalDisk(tmp_path / "output"), "bolt, same", until_us=until_us, keys=("customer", "station"))
+        assert await charts(tmp_path) == {"own": [1, 2], "silent": [1], "same": [2]}
 
 
 async def test_the_list_keeps_its_devices_when_the_roles_begin_to_name_customers(tmp_path):
@@ -191,3 +197,7 @@ async def test_the_list_keeps_its_devices_when_the_roles_begin_to_name_customers
         "acme, same": {"t"},
         "bolt, same": {"t"},
     }
+    expire(tmp_path / "output", 0, 6)
+    set_users(tmp_path, {"local": {"receive": 'site == "{user}"'}})
+    assert (await listed()).keys() == {"acme, own", "acme, silent", "acme, same", "bolt, same"}
+    assert len(list(tmp_path.glob("history/devices/*.sqlite"))) == 1

@@ -92,7 +92,7 @@ class SessionRecords:
         self._stored: set[str] = set()
         self._unwritten: set[str] = set()
         self._undeleted: set[str] = set()  # a subset of `_stored`
-        self._listed_s = float("-inf")
+        self._listed_s = self._failed_s = float("-inf")  # the ends of the last listing, and of the last failed one
         self._turn = asyncio.Lock()
         """Orders the operations, or a slow listing could bring back a record that has been deleted since."""
 
@@ -136,13 +136,20 @@ class SessionRecords:
                 with contextlib.suppress(OSError, StoreError):  # `kittiwake status` reports a broken disk or store
                     async with self._turn:
                         await self._list()
-                        await self._delete(self._undeleted.union(filter(has_expired, self._stored)))
+                        await self._delete(self._undeleted | {name for name in self._stored if has_expired(name)})
             self._unwritten.difference_update(list(filter(has_expired, self._unwritten)))
             await asyncio.sleep(SYNC_S)
 
     async def _list(self) -> None:
+        if time.monotonic() - self._failed_s < FRESH_S:  # otherwise each waiting request would try the store in turn
+            raise OSError("the stored logins cannot be listed at the moment")
         if time.monotonic() - self._listed_s >= FRESH_S:
-            self._stored = set(filter(NAME.fullmatch, await asyncio.to_thread(self._storage.names)))
+            try:
+                names = await asyncio.to_thread(self._storage.names)
+            except OSError, StoreError:
+                self._failed_s = time.monotonic()
+                raise
+            self._stored = set(filter(NAME.fullmatch, names))
             self._undeleted &= self._stored
             self._listed_s = time.monotonic()
 

@@ -179,7 +179,7 @@ async def _conditions_with_mutes(admin: Admin) -> list[dict[str, Any]]:
 def _state(found: dict[str, Any]) -> str:
     if found["muted_until_s"]:
         return f"{found['state']}, muted until {_local_time(found['muted_until_s'])}"
-    return found["state"] + (", partly muted" if found["mutes"] else "")
+    return f"{found['state']}, partly muted" if found["mutes"] else str(found["state"])
 
 
 def _mute_text(mute: dict[str, Any]) -> str:

@@ -56,6 +56,14 @@ def test_access_by_key_needs_the_attribute_in_the_reading(reading, receive, is_g
     assert Permission("ana", "role", Role(receive=receive)).admits(result) == is_granted
 
 
+def test_a_report_has_its_devices_name():
+    definition = Definition("means", "true", f"show mean(t) every 1m per {PER}")
+    writer = ResultWriter(definition, ResultLimits(DEFAULT_LIMITS, 100, 1000, 1000, 1000))
+    result = writer.write(Facts(1, "report", ["acme", "a"], 0, 0, 0, False), b"\x80", 0, 0).payload
+    assert msgspec.msgpack.decode(result).items() >= {"customer": "acme", "station": "a"}.items()
+    assert not Permission("ana", "role", Role(receive='station == "a"')).admits(result)
+
+
 @pytest.mark.parametrize(
     "rule", ["silent 1m per site, device(station)", "silent 1m per device()", 'silent 1m per device(a) expect ("x")']
 )

@@ -11,7 +11,7 @@ import re
 import secrets
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -44,7 +44,7 @@ from cluster.language import F
 from cluster.language.filter import read_filter
 from cluster.language.inputs import tree_inputs
 from cluster.language.replay_clauses import NOW, Past, past_of, split_past, with_past
-from cluster.payloads.device_messages import listed_name
+from cluster.payloads.device_messages import listed_name, station_name
 from cluster.quota import Quota
 from cluster.readings.reading import ReadingColumns
 from cluster.users.names import HTTP_PREFIX
@@ -117,7 +117,7 @@ class Receiving:
         if given.partial and given.since is None:
             raise HttpError(400, "parameter", "partial needs since")
         await self._directories.users.gate(POLL_S)
-        *customers, _ = self._directories.users.device_keys(caller.permission)
+        customers = self._directories.users.device_keys(caller.permission)[:-1]
         try:
             async with self._client_of(caller) as client, asyncio.timeout(LATEST_S):
                 if given.current:
@@ -133,7 +133,9 @@ class Receiving:
         response.headers["Cache-Control"] = "no-store"
         return response
 
-    async def _current(self, client: Client, caller: Caller, given: LatestParameters, customers: list[str]) -> Readings:
+    async def _current(
+        self, client: Client, caller: Caller, given: LatestParameters, customers: Sequence[str]
+    ) -> Readings:
         """Return the matching states. The cluster applies the role to the readings."""
         if given.per is None:
             raise HttpError(400, "parameter", "current needs per, the attribute that names a device")
@@ -149,21 +151,26 @@ class Receiving:
                 raise HttpError(422, "limit", f"current tests at most {DEVICES_MAX:,} devices; shorten since")
         if not states.devices:
             return Readings([], _no_devices(given))
-        is_complete = given.since is not None or await self._add_stored(states, caller)
+        is_complete = given.since is not None or await self._add_stored(states, caller, given.per)
         async for device in in_turns(states.devices):
             if match := states.matching(device):
                 found.append(match)
                 _check_count(len(found), given)
         return Readings(found, "" if is_complete else BEHIND)
 
-    async def _add_stored(self, states: DeviceStates, caller: Caller) -> bool:
+    async def _add_stored(self, states: DeviceStates, caller: Caller, per: str) -> bool:
         """Update the devices with the readings that were not retained, and return whether all of those are known."""
         if not (self._has_output and caller.permission.past_us):
             return True
         try:
             directory = await self._directories.of(caller.permission)
-            readings = map(states.newest, states.devices)
-            names = {listed_name(one.attributes, directory.keys, one.publisher) async for one in in_turns(readings)}
+            keys, readings = directory.keys, in_turns(map(states.newest, states.devices))
+            # If another attribute names the listed device, its record may combine several values of `per`.
+            names = {
+                listed_name(one.attributes, keys, one.publisher)
+                async for one in readings
+                if listed_name(one.attributes, keys[-1:], "") == station_name(one.attributes[per])
+            }
             is_complete = await directory.catch_up(DIRECTORY_WAIT_S)
             records = await directory.read(lambda index: [index.device(name[:NAME_CHARACTERS]) for name in names])
         except KittiwakeError, OSError:  # the retained readings must be answered without the output too
@@ -268,7 +275,7 @@ async def _batches(client: Client, filter: str, given: LatestParameters) -> Asyn
             yield batch
 
 
-async def _last_matches(client: Client, given: LatestParameters, customers: list[str]) -> list[Reading]:
+async def _last_matches(client: Client, given: LatestParameters, customers: Sequence[str]) -> list[Reading]:
     """Return the readings that match, or with `per` the last accepted match of each device."""
     newest: dict[object, Notification] = {}
     async for batch in _batches(client, given.filter, given):

@@ -60,17 +60,13 @@ def delete_stations(
     if attribute not in request.keys:
         return None
     names = StoredNames(index)
-    keys = names.keys
-    devices = [
-        (values[attribute], namesakes.customer_in(values) if keys and set(keys) <= set(request.keys) else None)
-        for name in request.devices
-        if (values := _values_of(name, request, attribute, permission))
-    ]
-    stations = [name for device in devices for name in names.holding(*device)]
+    devices = [values for name in request.devices if (values := _values_of(name, request, attribute, permission))]
+    stations = [name for values in devices for name in names.holding(values[attribute], values)]
     had_any = Owners(index).erase(stations, request.devices, request.keys)
-    had_any |= index.delete([shared_name(station) for station, _ in devices])
-    if set(request.keys) <= {*keys, attribute}:  # otherwise the station's other devices keep its name
-        namesakes.remove([name for device in devices for name in names.delete(*device)])
+    had_any |= index.delete([shared_name(values[attribute]) for values in devices])
+    if set(request.keys) <= {*names.keys, attribute}:  # otherwise the station's other devices keep its name
+        names.delete(stations)
+        namesakes.remove(stations)
     if not had_any:
         return None
     # With several keys, readings without a known owner are deleted too, so all that the output still has is read again.
@@ -84,7 +80,8 @@ def _values_of(name: str, request: ErasureRequest, attribute: str, permission: P
     """
     parts = name.split(", ", len(request.keys) - 1)
     if len(parts) < len(request.keys):
-        return {attribute: parts[-1]} if attribute == request.keys[-1] else {}
+        others = dict.fromkeys(request.keys, "") if len(parts) == 1 else {}  # it is unknown which of several is missing
+        return others | {attribute: parts[-1]} if attribute == request.keys[-1] else {}
     values = dict(zip(request.keys, parts, strict=True))
     if not permission.unrestricted_receive and restricted_attributes(permission.receives) <= values.keys():
         numbers = {key: int(text) if text.isdecimal() and len(text) < 19 else text for key, text in values.items()}

@@ -228,7 +228,7 @@ class History:
         stored: list[Namesake] = []
         if keys and exists(path):
             with contextlib.suppress(sqlite3.Error):  # `catch_up` reports it, or rebuilds the index
-                stored = await asyncio.to_thread(_run, path, lambda index: StoredNames(index).load(keys))
+                stored = await asyncio.to_thread(_run, path, lambda index: StoredNames(index).load())
         namesakes = _namesakes.setdefault((path, keys), Namesakes(keys, stored))
         self.extractor.namesakes = self._indexer.namesakes = namesakes
         self._named_by = path, keys

@@ -43,7 +43,8 @@ create table if not exists upto (slot int primary key, next int, accepted_us int
 create table if not exists quantity (name text primary key);
 create table if not exists owner (station text, device text, primary key (station, device)) without rowid;
 create table if not exists owner_key (name text);
-create table if not exists namesake (name text primary key, station text, customer text, unique (station, customer));
+create table if not exists namesake (name text primary key, station text, customer text);
+create index if not exists namesakes on namesake (station);
 create table if not exists naming (keys text, mixed_until_us int);
 create table if not exists mixed (station text primary key, is_set_aside int);
 {timelines.SCHEMA}

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from actors.services.web.history.index import HistoryIndex
-from actors.services.web.portal.namesakes import Namesake
+from actors.services.web.portal.namesakes import Customer, Namesake
 
 
 def shared_name(station: str) -> str:
@@ -26,7 +26,7 @@ class StoredNames:
 
     @property
     def keys(self) -> tuple[str, ...]:
-        """The attributes that name a customer in the stored names."""
+        """The attributes that name a customer at present."""
         row = self._execute("select keys from naming").fetchone()
         return () if row is None else msgspec.json.decode(row[0], type=tuple[str, ...])
 
@@ -36,31 +36,22 @@ class StoredNames:
         row = self._execute("select mixed_until_us from naming").fetchone()
         return 0 if row is None else int(row[0])
 
-    def load(self, keys: tuple[str, ...]) -> list[Namesake]:
-        """Return the names that hold under these keys.
-
-        Other keys may give a device another customer, which must not make it its own namesake. So a change of the keys
-        frees each name that only one device has used.
-        """
+    def load(self) -> list[Namesake]:
         if not self._execute("pragma table_info(namesake)").fetchall():  # not yet upgraded by `prepare`
             return []
-        contested = "where station in (select station from namesake where name != station)"
-        rows = self._execute(f"select name, station, customer from namesake {'' if keys == self.keys else contested}")
-        return list(map(Namesake._make, rows))
+        return _decoded(self._execute("select name, station, customer from namesake order by name"))
 
     def use_keys(self, keys: tuple[str, ...]) -> None:
         if keys == self.keys:
             return
-        kept = self.load(keys)
         has_data = self._execute("select 1 from series union all select 1 from timeline limit 1").fetchone()
         mixed_until_us = time.time_ns() // 1000 if has_data else 0
-        self._execute("delete from namesake")
         self._execute("delete from naming")
         self._execute("insert into naming values (?, ?)", (msgspec.json.encode(keys).decode(), mixed_until_us))
-        self.add(kept)
 
     def add(self, names: Iterable[Namesake]) -> None:
-        self._index.database.executemany("insert or ignore into namesake values (?, ?, ?)", names)
+        rows = ((name, station, msgspec.json.encode(customer).decode()) for name, station, customer in names)
+        self._index.database.executemany("replace into namesake values (?, ?, ?)", rows)
 
     def mark_mixed(self, stations: Collection[str]) -> None:
         self._index.database.executemany("insert or ignore into mixed values (?, false)", zip(stations))
@@ -76,19 +67,15 @@ class StoredNames:
             self._execute("delete from upto")
         return bool(stations)
 
-    def holding(self, station: str, customer: str | None) -> list[str]:
-        """Return the names under which a device's readings may be stored. None stands for any customer."""
-        statement = "select customer, name from namesake where station = ?"
-        names: dict[str, str] = dict(self._execute(statement, (station,)))
-        if customer is None:
-            found = {station, *names.values()}
-        elif customer in names:
-            found = {names[customer]}
-        else:  # it has not been seen since the customers have been distinguished
-            found = {station} if self.mixed_until_us or not names else set()
-        return list(found)
+    def holding(self, station: str, customer: Customer) -> list[str]:
+        """Return the names under which a device's readings may be stored. `customer` may be incomplete."""
+        known = _decoded(self._execute("select name, station, customer from namesake where station = ?", (station,)))
+        is_owned = self._execute("select 1 from namesake where name = ?", (station,)).fetchone()
+        return [one.name for one in known if one.may_be(customer)] + ([] if is_owned else [station])
 
-    def delete(self, station: str, customer: str | None) -> list[str]:
-        """Free the names of an erased device, and return them. None stands for any customer."""
-        statement = "delete from namesake where station = ?1 and coalesce(customer = ?2, true) returning name"
-        return [name for (name,) in self._execute(statement, (station, customer)).fetchall()]
+    def delete(self, names: Collection[str]) -> None:
+        self._index.database.executemany("delete from namesake where name = ?", zip(names))
+
+
+def _decoded(rows: Iterable[tuple[str, str, str]]) -> list[Namesake]:
+    return [Namesake(name, station, msgspec.json.decode(customer)) for name, station, customer in rows]

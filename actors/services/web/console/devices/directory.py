@@ -34,7 +34,7 @@ from actors.services.web.users import KnownUsers
 from cluster.config import Config
 from cluster.connection_point.mqtt.payload_rules import topic_reader
 from cluster.errors import KittiwakeError
-from cluster.helpers.files import exists
+from cluster.helpers.files import exists, replace_file
 from cluster.language.mixed import certain_form
 from cluster.language.normal import Value
 from cluster.messages.conditions import RetiredDevice
@@ -105,7 +105,8 @@ class Directories:
 
     async def tidy(self) -> None:
         """Update the operators' directory, close the unused ones, and delete the indexes that have expired."""
-        if self._config.output.path is not None:
+        await self.users.gate()
+        if self._config.output.path is not None and not self.users.are_unknown:  # its keys depend on the roles
             await self.of(EVERYTHING_ALLOWED)
         for terms, directory in list(self.open.items()):
             if time.monotonic() - directory.used_s > IDLE_S:
@@ -145,7 +146,8 @@ class Directory:
         self.groupings: Groupings = {}
         self._config, self._writer = config, writer
         self._path = _path_of(config, FORMAT, permission.receives, keys)
-        self._path_without_customers = _path_of(config, FORMAT, permission.receives, config.device_keys)
+        self._receives = permission.receives
+        self._has_inherited = False
         self._format_1_path = _path_of(config, 1, permission.receives, config.web.readings.station)
         self._retired = retired
         self._final_retirements: set[str] = set()
@@ -219,8 +221,9 @@ class Directory:
                 output = await asyncio.to_thread(open_output, self._config, self._config.output.commit_age_s / 2)
                 await self._apply_erasures(output)
                 self.clock_s, has_added, has_more = await self.write(partial(self._index_next_rows, output, opened_s))
-                if not has_more and self.keys != self._config.device_keys:
-                    has_added |= await self.write(partial(self._inherit, output))
+                if not has_more and not self._has_inherited:
+                    has_added |= await asyncio.get_running_loop().run_in_executor(self._writer, self._inherit, output)
+                    self._has_inherited = True
                 self.version += has_added
                 self.is_filling, self.failure = has_more, ""
             await self.apply_retirements()
@@ -238,21 +241,24 @@ class Directory:
             self.version += 1
         self.erasures = output.erasures.digest
 
-    def _inherit(self, output: Log | None, index: DeviceIndex) -> bool:
-        """Once, add the devices from before the roles named customers, and return whether there were any."""
-        if index.has_inherited:
+    def _inherit(self, output: Log | None) -> bool:
+        """Take over the index from before the roles named other customers, and return whether there was one."""
+        config = self._config
+        record = _path_of(config, FORMAT, self._receives, config.device_keys).with_suffix(".keys")
+        former_keys = config.device_keys
+        with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
+            former_keys = msgspec.json.decode(record.read_bytes(), type=tuple[str, ...])
+        if former_keys == self.keys:
             return False
-        if exists(self._path_without_customers):
-            with (
-                contextlib.suppress(sqlite3.DatabaseError),  # a damaged file has nothing to give
-                transaction(self._path_without_customers, writes=True) as former,
-            ):
+        if has_former := exists(path := _path_of(config, FORMAT, self._receives, former_keys)):
+            # A damaged file has nothing to give. A fault of the new one is an OSError.
+            with contextlib.suppress(sqlite3.DatabaseError), transaction(path, writes=True) as former:
                 if output is not None:
-                    apply_erasures(former.database, output, partial(former.erase, self._config.device_keys))
-                index.inherit(former, self.keys)
-                return True
-        index.inherit(None, self.keys)
-        return False
+                    apply_erasures(former.database, output, partial(former.erase, former_keys))
+                self._run(lambda index: index.inherit(former, former_keys, self.keys), writes=True)
+            path.unlink()  # later erasures would not reach it
+        replace_file(record, msgspec.json.encode(self.keys))
+        return has_former
 
     def _index_next_rows(self, output: Log | None, opened_s: float, index: DeviceIndex) -> tuple[float, bool, bool]:
         """Index the next rows of each exit point's log. Return the new clock, and whether any were added or remain."""

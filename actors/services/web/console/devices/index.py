@@ -9,7 +9,7 @@ import contextlib
 import re
 import sqlite3
 import threading
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import batched, starmap
 from pathlib import Path
@@ -97,6 +97,10 @@ def _match(search: Search) -> str:
     return f"{_MATCH} and device.name in (select key from json_each(:ranks))" if search.ranks else _MATCH
 
 
+def _name_by(keys: Sequence[str], device: Device) -> str:
+    return listed_name(device.last_reading, keys, device.publisher)[:NAME_CHARACTERS]
+
+
 def _row_of(device: Device, is_new: bool) -> tuple[object, ...]:
     words = f"{device.name}\n{device.topic}\n{device.publisher}".casefold()
     # With each number's length before it, truck-3 sorts before truck-29. An update keeps the stored key.
@@ -144,25 +148,19 @@ class DeviceIndex:
         for node, names in nodes.items():
             self._pass_on_death(*node, names)
 
-    @property
-    def has_inherited(self) -> bool:
-        return bool(self._execute("pragma user_version").fetchone()[0])
-
-    def inherit(self, former: DeviceIndex | None, keys: Sequence[str]) -> None:
-        """Add what an index without the customers knows. This one, with `keys`, must have read all of the output.
+    def inherit(self, former: DeviceIndex, former_keys: Sequence[str], keys: Sequence[str]) -> None:
+        """Add what an index with other customers in its names knows. This one must have read all of the output.
 
         A former device is left out if the output shows that it stood for another customer's device too.
         """
-        self._execute("pragma user_version = 1")
-        if former is None:
-            return
-        owners = Counter(listed_name(one.known_values, keys[-1:], one.publisher) for one in self.devices())
+        successors = defaultdict[str, set[str]](set)
+        for one in self.devices():
+            successors[_name_by(former_keys, one)].add(one.name)
         renamed: dict[str, str] = {}
-        for old in former.devices():
-            name = listed_name(old.known_values | {keys[-1]: old.name}, keys, "")[:NAME_CHARACTERS]
-            new = self.device(name)
-            if owners[old.name] == (new is not None):
-                renamed[old.name] = name
+        for old in sorted(former.devices(), key=lambda one: -one.seen_s):  # several may now have one name
+            name = _name_by(keys, old)
+            if successors[old.name] <= {name}:
+                renamed[old.name], new = name, self.device(name)
                 self._save([(new.completed_by(old) if new else msgspec.structs.replace(old, name=name), new is None)])
         topics = former.database.execute("select name, device, seen from topic")
         rows = ((topic, renamed[device], seen_s) for topic, device, seen_s in topics if device in renamed)

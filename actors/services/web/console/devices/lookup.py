@@ -8,7 +8,7 @@ from actors.services.web.console.devices.index import DeviceIndex, Values
 from actors.services.web.console.devices.record import NAME_CHARACTERS, Device
 from cluster.language.normal import Value
 from cluster.messages.conditions import Device as Identity
-from cluster.payloads.device_messages import OTHER_NAMES, device_name
+from cluster.payloads.device_messages import OTHER_NAMES, device_name, station_name
 from cluster.rules.keys import DeviceKey
 
 REUSED_TIMES: Final = 50
@@ -52,8 +52,12 @@ class DeviceLookup:
         choices = named + [(*self._keys, one) for one in OTHER_NAMES if one in device.known_values]
         return next(filter(None, (self.unique_key(device, one) for one in choices)), None)
 
-    def named_key(self, device: Device) -> Identity:
-        """Return the values that stand for a device in `per device(...)`, even if no attributes single it out."""
+    def selector(self, device: Device) -> Identity:
+        """Return the values that select a device's alarms, with "" for a customer that it lacks."""
         *customers, last = self._keys
-        values = DeviceKey(tuple(customers), last).values(device.last_reading, device.publisher)
-        return dict(zip(self._keys, values, strict=True))
+        attributes = device.last_reading
+        values = DeviceKey(tuple(customers), last).values(attributes, device.publisher)
+        key = dict(zip(self._keys, values, strict=True))
+        if station_name(own := attributes.get(last)) and own is not None:
+            return key | {last: own}  # with its type, because 28 and "28" have different alarms
+        return self.identity(device) or key  # only `per device(...)` knows a device that no attribute singles out

@@ -273,8 +273,7 @@ class DevicesScreen:
 
         def find(index: DeviceIndex) -> Identity | None:
             device = _visible(index, name, time.time() - _past_s(caller))
-            lookup = directory.lookup(index)
-            return lookup.identity(device) or lookup.named_key(device)
+            return directory.lookup(index).selector(device)
 
         with contextlib.suppress(Forbidden, RejectedError):
             directory = await self._directory(caller)
