@@ -181,6 +181,14 @@ def hot_slots(measured: Mapping[int, LoadMeasured]) -> list[int]:
     ]
 
 
+def _without_conditions(measured: LoadMeasured) -> LoadMeasured:
+    """Return a measurement without the load that spreads by the division of conditions."""
+    if not measured.divided:
+        return measured
+    load = measured.load - measured.divided
+    return msgspec.structs.replace(measured, load=load, hottest=measured.hottest_publisher, divided=0)
+
+
 class RebalanceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An operator's request. Repeating it returns its progress, or starts it again at a new coordinator."""
 
@@ -264,9 +272,7 @@ class Rebalancing:
         self._awaited.remove(slot)
         if isinstance(reply, LoadMeasured):
             # Conditions that are being divided spread by themselves. Otherwise their donor would lose all its clients.
-            if reply.divided and self._is_dividing():
-                reply = msgspec.structs.replace(reply, load=reply.load - reply.divided, hottest=reply.hottest_publisher)
-            self._measured[slot] = reply
+            self._measured[slot] = _without_conditions(reply) if self._is_dividing() else reply
         else:
             self._chosen[slot] = reply
             self._moved += reply.moved
@@ -312,6 +318,8 @@ class Rebalancing:
         if self._sessions(self._slots) > (1 + NEW_CLIENTS_MAX) * sessions_before:
             self._await_interval()
         else:
+            # The conditions may not have begun to divide, because they count their keys only after the growth.
+            self._measured = {slot: _without_conditions(one) for slot, one in self._measured.items()}
             self._plan()
 
     def _may_move(self) -> bool:

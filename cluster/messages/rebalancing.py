@@ -29,7 +29,7 @@ class LoadMeasured(Message, frozen=True, array_like=True, tag=191, gc=False):
     hottest_publisher: float = 0
     """The load of the busiest session that publishes more messages than it receives."""
     divided: float = 0
-    """The load of the parts of divided conditions."""
+    """The load of the parts of divided conditions, and of the conditions that have keys and so may be divided."""
     subscribers: float = 0
     """The load of the other sessions that receive at least as many messages as they publish."""
 

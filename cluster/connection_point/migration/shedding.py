@@ -111,7 +111,7 @@ class Shedding:
             loads[span], variances[span] = np.transpose([_sample(session, self._clock.now_ms) for session in batch])
             is_fixed[span] = [self._moves.is_unpassable_subscriber(session) for session in batch]
             is_publisher[span] = [_mostly_publishes(session) for session in batch]
-            is_part[span] = [_is_part(session) for session in batch]
+            is_part[span] = [_is_part(session) or _may_divide(session) for session in batch]
             has_received[span] = [_has_received(session) for session in batch]
             self._keys += [session.key for session in batch]
         self._loads = loads
@@ -257,6 +257,12 @@ def _has_many_subscriptions(session: Session) -> bool:
 
 def _is_part(session: Session) -> bool:
     return any(rule.is_part for rule in session.rule_subscriptions.values())
+
+
+def _may_divide(session: Session) -> bool:
+    """Return whether a session is a condition with keys. None is divided while there is only one connection point."""
+    rules = (one.running_rule for one in session.rule_subscriptions.values()) if session.is_condition else ()
+    return any(rule is not None and rule.parsed.per is not None and rule.parsed.per.parts for rule in rules)
 
 
 def _mostly_publishes(session: Session) -> bool:

@@ -32,6 +32,7 @@ from cluster.messages import (
 )
 from cluster.messages.rebalancing import MeasureLoad, RebalancingMessage, ShedClients
 from cluster.metrics.load import DRAINING
+from cluster.rules.parser import parse_key
 from cluster.testing import LocalCluster
 from tests.support.cluster.barriers import keep_barriers_coming
 from tests.support.cluster.coordinator import Control
@@ -547,6 +548,21 @@ def test_an_empty_cluster_is_even_and_a_bad_request_is_refused(size):
     model = Model(size)
     assert model.rebalance()["state"] == "even"
     assert "$.plan" in model.command("rebalance", id="a", plan="yes")
+
+
+def test_a_condition_that_has_yet_to_be_divided_does_not_cost_a_saturated_donor_its_clients(monkeypatch):
+    model = Model(1, capacity=1000)
+    model.add(120, 25, disruption=RESUMES)
+    (key,) = model.add(1, 1500.0)
+    session, rule = model.points[0].table.sessions[key], SimpleNamespace(parsed=SimpleNamespace(per=parse_key("topic")))
+    session.client_id = "condition/hot"
+    session.rule_subscriptions = {1: SimpleNamespace(is_part=False, running_rule=rule)}
+    model.run(8)
+    keep_draining(model, monkeypatch)
+    model.machine._demand.is_saturated = True
+    model.command("scale", connection_points=4)
+    model.run(rebalancing.RUN_INTERVAL_MS / 1000 + 0.5)
+    assert model.counts() == [31, 30, 30, 30]
 
 
 @pytest.mark.usefixtures("_watched")
