@@ -125,6 +125,28 @@ async def test_an_alarm_from_the_forms_defaults_fires_for_all_and_reaches_the_cu
         await until(bolt, "alarms", lambda one: [row["device"] for row in one["alarms"]] == ["fridge"])
 
 
+@pytest.mark.slow
+async def test_the_forms_alarm_for_silence_covers_a_device_that_is_already_silent(tmp_path, browser):
+    async with fleet_of(tmp_path, STORED) as fleet:
+        await fleet.boss.publish(DEVICES["home/boiler"], ack="stored")
+        key = new_key(fleet.broker.config)
+        async with opened(browser, f"{fleet.url}/cluster#{key}", 390, 844, has_touch=True, is_mobile=True) as page:
+            await page.get_by_role("navigation").get_by_role("link", name="Alarms").click()
+            await page.get_by_role("link", name="Conditions").click()
+            await page.get_by_role("link", name="New condition").click()
+            await page.get_by_label("Raise an alarm when").select_option("silent")
+            for label, text in (("Name", "quiet"), ("Silent for", "1s"), ("Only for readings", "missing awake")):
+                await page.get_by_label(label).fill(text)
+            await page.get_by_role("button", name="Save").click()
+            await page.get_by_role("link", name="quiet", exact=True).click()
+            await expect(page.get_by_label("Also devices seen")).to_have_value("1h")
+            await page.get_by_role("navigation").get_by_role("link", name="Alarms").click()
+            await page.get_by_role("button", name="Acknowledge quiet home/boiler").tap()
+            await expect(page.get_by_role("main")).to_contain_text("Acknowledged by")
+            await fleet.broker.admin.retire({"topic": "home/boiler"})
+            await expect(page.locator(".alarm-rows > li")).to_have_count(0)  # a tap does not hold the row in place
+
+
 async def test_the_map_has_a_marker_for_each_customers_device_and_names_the_customer_only_after_a_login(
     tmp_path, monkeypatch
 ):

@@ -36,6 +36,8 @@ from cluster.users.names import INTERNAL_USER, owner_of, prefix_of
 from cluster.users.permission import EVERYTHING_ALLOWED
 
 CONDITIONS_FRESH_S = 5.0
+WARM_HOURS: Final = 1
+"""How much of the past a new alarm for silence reads by default. It raises no alarm until it has read all of that."""
 TRIALS_MAX: Final = 3
 """Maximum concurrent trials. One more is allowed for an operator, and each restricted user may run one."""
 LISTED: Final = (
@@ -120,6 +122,7 @@ class ConditionEditor:
             "conditions": [one | {"may_mute": one["name"] in mutable} for one in rows],
             "may_acknowledge": permission.acknowledges,
             "prefix": f"{prefix_of(permission.user)}/" if permission.defines == "own" else "",
+            "warm": f"{WARM_HOURS}h" if self._config.output.all and permission.past_us >= WARM_HOURS * 3600e6 else "",
             "per": str(DeviceKey(tuple(customers), name)),
         }
 

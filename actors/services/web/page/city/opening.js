@@ -5,12 +5,15 @@
 /** Return whether the URL selects a quantity, or a limit for the present one. */
 export const isQuantityFixed = () => ["quantity", "limit"].some((name) => new URLSearchParams(location.search).has(name));
 
+let hasShownValues = false;
+
 /**
  * Return a quantity with readings to replace one without any, unless the visitor or the link has chosen that one.
  * @param {Live} live
  */
 export function betterQuantity({ picture, asking, status }) {
-  if (isQuantityFixed() || !picture || asking || picture.rows.size) return undefined;
+  hasShownValues ||= Boolean(picture?.rows.size); // a restarted server has none for a moment
+  if (isQuantityFixed() || !picture || asking || hasShownValues) return undefined;
   return status?.measured.includes(picture.question.quantity) ? undefined : status?.measured[0];
 }
 

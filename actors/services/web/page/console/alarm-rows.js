@@ -112,7 +112,7 @@ export function alarmView(alarm, mayAcknowledge, repeats) {
         ${mutedBadge(muted_until_s)} <bdi>${alarm.note}</bdi>
       </p>
     </div>
-    <div class="values">${alarm.place ? valuesView("Place", [["", alarm.place]]) : nothing}${valuesView("At start", alarm.values)}${ended_s ? nothing : valuesView("Now", alarm.current)}</div>
+    <div class="values">${alarm.place ? valuesView("Place", [["", alarm.place]]) : nothing}${valuesView("At start", alarm.values)}${ended_s || gone ? nothing : valuesView("Now", alarm.current)}</div>
     <div class="actions">${state} ${alarm.may_mute && !ended_s && !gone ? muteButton(subject, targets) : nothing}</div>
   </li>`;
 }

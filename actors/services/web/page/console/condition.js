@@ -6,7 +6,7 @@ import { muteRows } from "./mutes.js";
 import { report } from "./outcome.js";
 import { clock, failureView, severityView, typed } from "./parts.js";
 import { EMPTY, formOf, hintOf, textOf } from "./rule-form.js";
-import { Change, Query, session } from "./session.js";
+import { Change, NO_ANSWER, Query, session } from "./session.js";
 import { timelineView } from "./timeline.js";
 import { zonesView } from "./zones.js";
 
@@ -44,12 +44,13 @@ const openAddress = () => `${screenName()}/${chosen("new")}/${chosen("condition"
 const fieldsOf = ({ name, text, of, severity }) => ({ ...formOf(text, of), name, severity: severity || EMPTY.severity });
 
 /** Open the form that the address names, unless it is open. @param {any} answer the answer to `conditions` */
-export function refresh({ conditions: listed, prefix, per }) {
+export function refresh({ conditions: listed, prefix, per, warm }) {
   const address = openAddress();
   const stored = listed.find((/** @type {any} */ one) => one.name === chosen("condition"));
   if (draft?.trial.busy) draft.progress.load();
+  if (draft && [draft.check, draft.trial].some(({ busy, failure }) => !busy && failure?.error === NO_ANSWER)) evaluate(draft);
   if (draft?.address === address && (draft.stored || !stored)) return;
-  const form = stored ? fieldsOf(stored) : { ...EMPTY, name: prefix, per };
+  const form = stored ? fieldsOf(stored) : { ...EMPTY, name: prefix, per, warm };
   draft = newDraft(address, stored, form);
   attributes.load();
   if (stored) evaluate(draft);
@@ -133,6 +134,7 @@ function formView(own) {
   }
   const measured = html`${field("attribute", "Attribute", "temp")}${field("threshold", "Threshold", "8")}
     ${field("lasting", "For at least (optional)", "10m", false)}`;
+  const silent = html`${field("silence", "Silent for", "15m")}${field("warm", "Also devices seen in the last (optional)", "1d", false)}`;
   return html`<form class="card stack" aria-labelledby="form" @submit=${save}>
     <h2 id="form">${stored ? html`Condition <bdi>${stored.name}</bdi>` : "New condition"}</h2>
     <datalist id="attributes">${attributes.data?.names.map((/** @type {string} */ name) => html`<option value=${name}></option>`)}</datalist>
@@ -148,7 +150,7 @@ function formView(own) {
           </label>
           ${field("of", "On the results of these conditions (optional)", "", false)}`
       : html`<div class="pairs">
-            ${form.kind === "silent" ? field("silence", "Silent for", "15m") : measured}
+            ${form.kind === "silent" ? silent : measured}
             ${field("per", "Separately for each", "customer, truck")}
           </div>
           ${field("only", "Only for readings where (optional)", 'kind == "freezer"', false)}

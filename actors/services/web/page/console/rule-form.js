@@ -1,7 +1,7 @@
 // Converts between the fields of the condition form and a rule's text.
 
 /** `kind` is ">", "<", "silent", or "text" for a rule that the other fields cannot express. */
-export const EMPTY = { name: "", severity: "warning", kind: ">", attribute: "", threshold: "", lasting: "", silence: "", per: "", only: "", text: "", of: "" };
+export const EMPTY = { name: "", severity: "warning", kind: ">", attribute: "", threshold: "", lasting: "", silence: "", warm: "", per: "", only: "", text: "", of: "" };
 
 /** Put an attribute's name in backticks, if it needs them and has none. @param {string} name */
 const quoted = (name) => (/^([\p{L}_][\p{L}\p{N}_.]*|`.*`)$/u.test(name) ? name : `\`${name.replaceAll("`", "``")}\``);
@@ -18,7 +18,7 @@ const durationOf = (text) =>
 /** Return how to correct a field, or "" if it is empty or valid. @param {typeof EMPTY} form @param {keyof typeof EMPTY} name */
 export function hintOf(form, name) {
   if (name === "threshold" && !/^(-?\d+(\.\d+)?(e[-+]?\d+)?)?$/i.test(numberOf(form[name]))) return "Write a number, such as -18, 7.5 or 1000.";
-  const isDuration = name === "lasting" || name === "silence";
+  const isDuration = ["lasting", "silence", "warm"].includes(name);
   return isDuration && !/^(\d+(\.\d+)?[a-z]+)*$/.test(durationOf(form[name])) ? "Write a number and a unit, such as 30 s, 10 min, 2 h or 1 d." : "";
 }
 
@@ -27,8 +27,10 @@ export function textOf(form) {
   const [kind, threshold, lasting, silence] = [form.kind, numberOf(form.threshold), durationOf(form.lasting), durationOf(form.silence)];
   const [attribute, per, only] = [form.attribute, form.per, form.only].map((one) => one.trim());
   if (kind === "text") return form.text.trim() && form.text;
-  if (kind === "silent" ? hintOf(form, "silence") : hintOf(form, "threshold") || hintOf(form, "lasting")) return "";
-  if (kind === "silent") return silence && per && `${only || "true"} then silent ${silence} per ${per}`;
+  if (kind === "silent" ? hintOf(form, "silence") || hintOf(form, "warm") : hintOf(form, "threshold") || hintOf(form, "lasting")) return "";
+  // Without `warm`, a device that is already silent would never be watched.
+  const past = durationOf(form.warm) && ` warm ${durationOf(form.warm)} partial`;
+  if (kind === "silent") return silence && per && `${only || "true"} then silent ${silence} per ${per}${past}`;
   if (!attribute || !threshold || !per) return "";
   const name = quoted(attribute);
   const narrowed = only && ` and ${/\bor\b/i.test(only) ? `(${only})` : only}`;
@@ -37,7 +39,7 @@ export function textOf(form) {
 
 const MEASURED =
   /^(?<attribute>\S+) is number(?: and (?<only>.+))? then when \S+ (?<kind>[<>]) (?<threshold>-?[\d.]+)(?: lasting (?<lasting>[\w.]+))? per (?<per>\S+(?:, \S+)*)$/;
-const SILENT = /^(?:true|(?<only>.+)) then (?<kind>silent) (?<silence>[\w.]+) per (?<per>\S+(?:, \S+)*)$/;
+const SILENT = /^(?:true|(?<only>.+)) then (?<kind>silent) (?<silence>[\w.]+) per (?<per>\S+(?:, \S+)*)(?: warm (?<warm>[\w.]+) partial)?$/;
 
 /** Return the fields that give exactly this text. @param {string} text @param {string[]} of */
 export function formOf(text, of) {

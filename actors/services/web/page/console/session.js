@@ -3,7 +3,7 @@
 import { storedToken, storeToken } from "../account.js";
 
 const WAIT_LIMIT_MS = 30_000;
-const NO_ANSWER = "the web process does not answer";
+export const NO_ANSWER = "the web process does not answer";
 
 /** Aborts the queries in flight. A change is never aborted, because it may have been made. */
 let queries = new AbortController();
@@ -128,6 +128,8 @@ export class Change {
     Object.assign(this, { busy: true, data: null, failure: null, answered: request });
     session.redraw();
     const answer = await ask(this.name, request);
+    // This error stays after the server has returned, and the change may have been made.
+    if (answer.error === NO_ANSWER) answer.error = "the web process did not answer; check whether the change was made";
     Object.assign(this, { busy: false }, answer.error ? { failure: answer } : { data: answer });
     dispatchEvent(new Event("chosen"));
     return !answer.error;
