@@ -148,6 +148,7 @@ class Directory:
         self._path = _path_of(config, FORMAT, permission.receives, keys)
         self._receives = permission.receives
         self._has_inherited = False
+        self._has_own_positions = False  # whether those under earlier settings are known to be gone
         self._format_1_path = _path_of(config, 1, permission.receives, config.web.readings.station)
         self._retired = retired
         self._final_retirements: set[str] = set()
@@ -186,11 +187,17 @@ class Directory:
     async def read[T](self, query: Callable[[DeviceIndex], T]) -> T:
         """Run a query on the index. Raises OSError."""
         async with self._reading:
+            if not self._has_own_positions:  # the first update may take long, and must not be waited for
+                await self.write(self._use_coordinates)
+                self._has_own_positions = True
             return await asyncio.to_thread(self._run, query)
 
     async def write[T](self, change: Callable[[DeviceIndex], T]) -> T:
         """Change the index. Raises OSError."""
         return await asyncio.get_running_loop().run_in_executor(self._writer, lambda: self._run(change, writes=True))
+
+    def _use_coordinates(self, index: DeviceIndex) -> None:
+        index.use_coordinates(self._config.web.readings.latitude, self._config.web.readings.longitude)
 
     def _run[T](self, work: Callable[[DeviceIndex], T], *, writes: bool = False) -> T:
         try:
@@ -263,7 +270,7 @@ class Directory:
     def _index_next_rows(self, output: Log | None, opened_s: float, index: DeviceIndex) -> tuple[float, bool, bool]:
         """Index the next rows of each exit point's log. Return the new clock, and whether any were added or remain."""
         config, oldest_s = self._config, kept_since_s(self._config)
-        index.use_coordinates(config.web.readings.latitude, config.web.readings.longitude)
+        self._use_coordinates(index)
         lag_s = config.output.commit_age_s
         clock_s, has_more, positions = opened_s - 2 * lag_s, False, index.positions()
         if not positions and exists(self._format_1_path) and not any(index.devices(1)):  # a new index inherits
