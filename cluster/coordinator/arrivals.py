@@ -15,7 +15,7 @@ from cluster.coordinator.scaling import sizes_of
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
 from cluster.coordinator.target import COPIES, PLURALS, target_of
-from cluster.messages import CONNECTION_POINT, Installed, Join, Peer, Send, Stop
+from cluster.messages import CONNECTION_POINT, DisconnectClients, Installed, Join, Peer, Send, Stop
 from cluster.view import first_view
 
 
@@ -93,6 +93,8 @@ class ProcessArrivals:
             self._roster.send_reload(peer)
             self._roster.send_definitions(peer)
             self._roster.send_users(peer)  # it has clients, and may have missed an update
+        if record.is_closing:
+            shared.out.append(Send(peer, DisconnectClients()))
         if join.client_address:
             shared.stored.client_addresses[peer.slot] = join.client_addresses  # persisted before it enters a view
         if shared.state is State.GATHERING:

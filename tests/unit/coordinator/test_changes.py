@@ -13,6 +13,7 @@ from cluster.messages import (
     MATCHER,
     Abort,
     Begin,
+    ClientsClosed,
     ClientsMoved,
     Commit,
     Disconnect,
@@ -598,6 +599,17 @@ def test_a_restarted_coordinator_aborts_an_undecided_change() -> None:
         assert again.slots() == [0, 1]
         assert again.machine._shared.view is not None
         assert again.machine._shared.view.epoch == 3, "a number is used once"
+
+
+def test_a_stop_during_a_takeover_waits_for_the_connection_point_to_rejoin_and_close() -> None:
+    again = Control(layers()).serve().restart()
+    assert again.machine.stop() == []
+    assert not again.machine.has_closed_clients
+    again.join(CP)
+    assert again.sent(DisconnectClients) == [CP]
+    assert not again.machine.has_closed_clients
+    again.say(CP, ClientsClosed())
+    assert again.machine.has_closed_clients
 
 
 def test_a_restarted_coordinator_completes_a_decided_change() -> None:
