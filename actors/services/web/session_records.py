@@ -137,7 +137,7 @@ class SessionRecords:
                     async with self._turn:
                         await self._list()
                         await self._delete(self._undeleted | {name for name in self._stored if has_expired(name)})
-            self._unwritten.difference_update(list(filter(has_expired, self._unwritten)))
+            self._unwritten -= {name for name in self._unwritten if has_expired(name)}
             await asyncio.sleep(SYNC_S)
 
     async def _list(self) -> None:
