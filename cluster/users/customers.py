@@ -24,7 +24,7 @@ CUSTOMERS_MAX: Final = 7
 
 
 class _Tests(NamedTuple):
-    """What a role's `receive` asks of the attributes."""
+    """The attributes that a role's `receive` filter tests."""
 
     personal: set[str]  # those that it compares with a placeholder
     required: dict[str, object]  # those that must have one value

@@ -144,7 +144,7 @@ def key_of(result: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def device_named_by(result: Mapping[str, Any]) -> tuple[str, str] | None:
-    """For a result of `per device(..., station)`, return "station" and the name that stands in for its value."""
+    """For a result of `per device(..., station)`, return "station" and the device name that is used as its value."""
     listed = str(result.get(PER_ATTRIBUTE, "")).split(PER_SEPARATOR)
     parts = key_in(result)[: -1 if PER_ZONE in listed else None]
     for entry in listed:

@@ -51,7 +51,7 @@ class KnownUsers:
         self.names: list[str] = []
         """The users that are listed in the file, as of the last call of `gate`."""
         self.customers: tuple[str, ...] = ()
-        """The attributes by which the roles distinguish customers, likewise."""
+        """The attributes by which the roles distinguish customers, as of the last call of `gate`."""
         self.are_unknown = False
         """Whether nobody has access, because no version of the file could be read."""
         self._reader = users_reader(config, cached_document)

@@ -18,7 +18,7 @@ from cluster.health.verdict import faults_of
 from cluster.messages.documents import ClusterStatus, Document
 
 VERDICT_S = 5.0
-"""How long the verdict may take. The page gives up a little later, and then counts its connection as dead."""
+"""The timeout for getting the cluster's health. The page waits a little longer before it reports a lost connection."""
 SUMMARY_S = 2.0
 """How long the screen waits for one summary. The verdict must appear even if a part hangs."""
 

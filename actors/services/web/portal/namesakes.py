@@ -12,7 +12,7 @@ from cluster.payloads.device_messages import device_name
 from cluster.wire.results import key_text
 
 NAMES_MAX: Final = 400_000
-"""Further devices keep their own names. The history has no room for them either."""
+"""The most device names that are tracked. Devices beyond this limit are not renamed, and have no history."""
 
 type Customer = dict[str, str]
 """The values of the attributes that name a customer, with "" for a missing one."""

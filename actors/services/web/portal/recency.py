@@ -26,7 +26,7 @@ ARCHIVES_MAX: Final = 100_000
 BEAT_S, BEATS = 10, 9
 """A *beat* is a period of BEAT_S with a reading, as Unix time // BEAT_S. The last BEATS give a device's interval."""
 BURST_S: Final = 3
-"""Readings within this time are one report, such as the messages of a device that has woken up."""
+"""A device's readings within this time count as one report, such as the burst that it sends when it wakes up."""
 OVERDUE_S_MIN: Final = 120
 FIRST_OVERDUE_S: Final = 75 * 60
 """A device that has reported only once is assumed to report hourly."""
