@@ -14,6 +14,7 @@ HELPERS = {
     "spark.exit_point",
     "spark.load",
     "sweep.waits",
+    "wide.runner",
 }
 """Modules that are runnable only because a benchmark or a script starts them as processes."""
 

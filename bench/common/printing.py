@@ -2,7 +2,7 @@
 
 import json
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 JSON_ONLY = frozenset({"goal", "goals", "goal_at_most", "goal_at_least", "bars"})
 """Keys that hold thresholds and not results. The JSON has them because scripts may read them."""
@@ -23,6 +23,16 @@ def _measured(results: Mapping[str, object]) -> dict[str, object]:
         for key, value in results.items()
         if key not in JSON_ONLY
     }
+
+
+def table_line(cells: Iterable[object]) -> str:
+    """Format a row of a Markdown table."""
+    texts = ("" if cell is None else ("no", "yes")[cell] if isinstance(cell, bool) else str(cell) for cell in cells)
+    return f"| {' | '.join(texts)} |"
+
+
+def table_head(columns: Sequence[str], left_aligned: int) -> str:
+    return f"{table_line(columns)}\n|{'---|' * left_aligned}{'--:|' * (len(columns) - left_aligned)}"
 
 
 def exit_status(failed: list[str]) -> int:

@@ -26,7 +26,7 @@ import json
 import statistics
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -35,6 +35,7 @@ from typing import Any, NamedTuple
 from bench.common import rabbitmq
 from bench.common.brokers import SAVING_MOSQUITTO, THIS_CHECKOUT, RunningBroker, command_of, other_broker, own_broker
 from bench.common.environment import environment
+from bench.common.printing import table_head, table_line
 from bench.common.process import process_tree
 from bench.common.workers import Workers
 from bench.devices import fleet, retained
@@ -268,42 +269,33 @@ async def _measure_retained(broker: RunningBroker, runs: int) -> BrokerResults:
     }
 
 
-def _row(cells: Iterable[object]) -> str:
-    texts = ("" if cell is None else ("no", "yes")[cell] if isinstance(cell, bool) else str(cell) for cell in cells)
-    return f"| {' | '.join(texts)} |"
-
-
-def _head(columns: Sequence[str], left_aligned: int) -> str:
-    return f"{_row(columns)}\n|{'---|' * left_aligned}{'--:|' * (len(columns) - left_aligned)}"
-
-
 def table_row(title: str, broker: str, results: BrokerResults) -> str:
     """Format one broker's results as a Markdown table row with the columns COLUMNS."""
     cpu = [results[column].get(key) for key in ("broker", "all") for column in ("cpu_us", "times_mosquitto")]
     latencies = map(results["delay_ms"].get, ("p50", "p99"))
     counts = map(results.get, ("batch", "missing", "wrong"))
-    return _row([title, broker, *cpu, *latencies, *counts, results["split"] if broker == "kittiwake" else None])
+    return table_line([title, broker, *cpu, *latencies, *counts, results["split"] if broker == "kittiwake" else None])
 
 
 def _print_tables(results: Results, ratios: list[dict[str, Any]]) -> None:
     if loaded := {name: found for name, found in results.items() if name != IDLE}:
-        print(_head(COLUMNS, 2))
+        print(table_head(COLUMNS, 2))
         for name, found in loaded.items():
             title = RETAINED_TITLE if name == RETAINED else SCENARIOS[name].title
             print(*(table_row(title, *one) for one in found.items()), sep="\n")
     if IDLE in results:
         columns = "ready_s", "memory_mb", "idle_cpu", "processes"
-        rows = (_row([broker, *map(found.get, columns)]) for broker, found in results[IDLE].items())
-        print("", _head([IDLE, *columns], 1), *rows, sep="\n")
+        rows = (table_line([broker, *map(found.get, columns)]) for broker, found in results[IDLE].items())
+        print("", table_head([IDLE, *columns], 1), *rows, sep="\n")
     if ranges := [
         [name, broker, *("{} to {}".format(*own["ranges"][key]) if key in own["ranges"] else None for key in RANGES)]
         for name, found in results.items()
         for broker, own in found.items()
         if own["rounds"] > 1
     ]:
-        print("", _head(["range of the rounds", "broker", *RANGES], 2), *map(_row, ranges), sep="\n")
+        print("", table_head(["range of the rounds", "broker", *RANGES], 2), *map(table_line, ranges), sep="\n")
     if ratios:
-        print("", _head(list(ratios[0]), 3), *(_row(row.values()) for row in ratios), sep="\n")
+        print("", table_head(list(ratios[0]), 3), *(table_line(row.values()) for row in ratios), sep="\n")
     print(f"\n{environment()}")
 
 
