@@ -555,11 +555,22 @@ class Rebalancing:
             return
         self._schedule(0, self._shed)
         for donor, waiting in donors.items():
-            slots = sorted(waiting, key=waiting.__getitem__, reverse=True)
-            takers = {slot: self._shared.client_address(slot) for slot in slots}
             count = min(sum(waiting.values()), self._batch_max, max(pace // len(donors), 1))
+            takers = {slot: self._shared.client_address(slot) for slot in self._next_takers(donor, count)}
             self._ask(donor, ShedClients(self._request_id, takers, count))
             self._next_step_ms += 1000 * count // pace
+
+    def _next_takers(self, donor: int, count: int) -> list[int]:
+        """Return the takers of a donor's next batch of `count` clients, beginning with the one that awaits the most.
+
+        Those on the donor's own machine come last if clients reconnect. A load balancer avoids that machine while it
+        has the most connections, so they would get nothing of the first batch, which has the subscribers.
+        """
+        chosen, own = self._chosen[donor], next(slots for slots in self._machines() if donor in slots)
+        slots = sorted(chosen.waiting, key=chosen.waiting.__getitem__, reverse=True)
+        elsewhere = [slot for slot in slots if slot not in own]
+        fills_batch = sum(chosen.waiting[slot] for slot in elsewhere) >= count
+        return elsewhere if self._reconnects and fills_batch else slots
 
     def _back_off(self, what: str, reason: str) -> int:
         """Count and log a failure, and return when to try again."""

@@ -755,3 +755,14 @@ def test_one_worker_fills_seven_on_three_machines_in_one_round():
     model.add(800, 10, disruption=RESUMES)
     moves = model.rebalance(plan=True)["moves"]
     assert sorted((one["from"], one["to"], one["clients"]) for one in moves) == [(0, to, 100) for to in range(1, 8)]
+
+
+@pytest.mark.parametrize(("disruption", "first_takers"), [(RESUMES, [1, 2, 4, 5, 7]), (UNNOTICED, list(range(1, 8)))])
+def test_clients_that_reconnect_leave_for_other_machines_first(monkeypatch, disruption, first_takers):
+    model, takers = Model(8, hosts="abcabcab"), []
+    model.add(800, 10, disruption=disruption)
+    model.is_busy = True  # so that every taker gets its part of a batch
+    monkeypatch.setattr(Point, "move", lambda _, sessions, slot, _address: takers.extend(len(sessions) * [slot]))
+    model.command("rebalance", id="first")
+    model.run(15)
+    assert sorted(set(takers[: rebalancing.BATCH_MAX])) == first_takers
