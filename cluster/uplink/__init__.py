@@ -15,6 +15,7 @@
     privacy/      the rules that decide what may leave a site
     store         what the outbox keeps on disk, and the interface of the disk
     outbox        the waiting and the numbered readings, and their limits
+    reservation   sends readings without a commit, while the source has them on disk
     reports       the reports that the destination has placed on a gateway
     summaries     the partial aggregates that are sent for them in place of readings
     attempts      finds an item that breaks the connection

@@ -32,6 +32,8 @@ class Arrival(msgspec.Struct, array_like=True, gc=False):
     is_replay: bool = False
     """Whether it is a retained value that is delivered because of a new subscription."""
     place: Place | None = None
+    position: int = 0
+    """Its position in the source's durable session, or 0 if it has none of its own."""
 
 
 class End(ABC):
@@ -95,6 +97,8 @@ class Source(End):
         """The readings that are not stored yet, in order. The protocol's flow control must bound the list."""
         self.mark = (0, 0)
         """A (session, position) that is stored with `arrivals` and restored after a restart, to detect duplicates."""
+        self.sent_before: int | None = None
+        """The last position that the broker may have sent before the latest login. None if it has no positions."""
         self.lost = 0
         """The number of readings that the broker has reported as dropped. The uplink counts and resets it."""
         self.sessions_lost = 0
@@ -113,6 +117,11 @@ class Source(End):
         """Whether the broker delivers everything that `want` has asked for."""
         return self.is_open
 
+    @property
+    def needs_stored(self) -> bool:
+        """Whether the broker's flow control may soon stop the delivery, unless `stored` is called."""
+        return False
+
     def restore(self, births: bytes | None) -> None:
         """Load the last result of `unsaved_births` before a restart."""
 
@@ -122,7 +131,7 @@ class Source(End):
 
     @abstractmethod
     def stored(self) -> None:
-        """Acknowledge and clear `arrivals`, which are on disk now."""
+        """Clear `arrivals`, and acknowledge everything delivered so far, which is on disk now."""
 
     @abstractmethod
     def request_retained(self) -> None:
@@ -139,6 +148,8 @@ class Destination(End):
         super().__init__()
         self.instance = 0
         """The publisher instance for the next login. The uplink sets it, and reconnects if it has changed."""
+        self.discards_duplicates = False
+        """Whether the broker recognises the readings that it has acknowledged before a crash of the uplink."""
         self.has_lost_session = False
         """Whether a login has shown that the broker has lost its state. The uplink resets it."""
         self.knows_interest = False

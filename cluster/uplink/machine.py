@@ -10,6 +10,10 @@ transaction, and nothing that depends on it is written before it is on disk:
     2. store what the source has delivered, and enforce the limits
     3. if the destination's interest is current: number or summarise the next wanted readings, and discard the others
 
+A turn commits nothing if it only deletes, or if its readings pass straight through (`reservation.py`). The next commit
+takes those changes along, after DEFERRAL_US at the latest. A steady flow thus costs only the source's own syncs.
+Only for a destination that would deliver duplicates is each acknowledgement saved at once.
+
 If the disk fails, the ends keep their input and a later turn tries again. The source then blocks its publishers.
 
 To *number* a reading is to give it its sequence number (`outbox.py`). Until then it has only a *place*, its position in
@@ -18,20 +22,24 @@ the order of arrival. Its *form* is what remains to be sent after the privacy ru
 """
 
 from collections import deque
+from collections.abc import Sequence
 from itertools import islice
+
+import msgspec
 
 from cluster.language import normal_matches
 from cluster.language.normal import NormalForm
 from cluster.rules.windows import NEVER
 from cluster.uplink.attempts import Attempts
 from cluster.uplink.dating import Now
-from cluster.uplink.ends import EVERYTHING, RECONNECT, Destination, End, Source
+from cluster.uplink.ends import EVERYTHING, RECONNECT, Arrival, Destination, End, Source
 from cluster.uplink.forms import KEYLESS, NOTICE, Route
 from cluster.uplink.interest import UpstreamInterest
 from cluster.uplink.originals import mark_private, readings_left
 from cluster.uplink.outbox import ROW_BYTES, Outbox
 from cluster.uplink.progress import ProgressReporter
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
+from cluster.uplink.reservation import RESERVED, plain_arrivals, split_inherited
 from cluster.uplink.retained import RetainedValues
 from cluster.uplink.settings import OutboxSettings
 from cluster.uplink.status import (
@@ -55,10 +63,14 @@ BATCH, BATCH_BYTES = 1024, 1 << 20
 LOOKAHEAD = BATCH // 4  # the fewest readings to load for numbering, because unwanted ones use no credit
 RESEND_BATCH = BATCH // 8
 NUMBERED_BYTES = 8 << 20  # no more readings are numbered while the unacknowledged ones have this size
+DEFERRAL_US = 5_000_000
+"""The longest time for which a change stays unsaved. After a crash, the readings of this time are sent again."""
 DISK_RETRY_US = 2_000_000
 TIDY_US = 60_000_000
 RECENT = 100
 EXPIRED, DAMAGED = DROPPED + "expired", "damaged"
+
+_encode = msgspec.msgpack.Encoder().encode
 
 
 class Uplink:
@@ -126,9 +138,12 @@ class Uplink:
         self._disk_error = self._blocked = ""  # problems for the status
         self._store_at_us = self._write_at_us = self._tidy_at_us = 0
         """The uptimes before which a turn does not store readings, use the disk at all, or tidy it."""
+        self._save_at_us: int | None = None
+        """The uptime at which the outbox's deferred changes must be saved, or None if there are none."""
+        self._was_last_sent = False  # whether the last reading that has waited was sent, not discarded or summarised
         source.mark = outbox.state.mark
         source.restore(store.load(BIRTHS))
-        if not outbox.numbered:
+        if not (outbox.numbered or outbox.state.reserved):
             outbox.use_instance(instance)
         destination.instance, destination.acknowledged = outbox.state.instance, outbox.state.acknowledged
 
@@ -137,7 +152,7 @@ class Uplink:
         self._privacy, self._swept_place = privacy, 0
 
     def stop(self) -> None:
-        """Send the open summaries from the next turn on. Further readings stay in the outbox for the next start."""
+        """From the next turn on, defer nothing and send the open summaries. Further readings stay in the outbox."""
         self._is_stopping = True
 
     def disconnected(self, end: End) -> None:
@@ -173,6 +188,7 @@ class Uplink:
         has_more = False
         if now.uptime_us >= self._write_at_us:
             may_store = now.uptime_us >= self._store_at_us
+            self._make_deferred_changes(prepared)
             try:
                 has_more = self._run_transaction(prepared, may_store=may_store)
             except DiskError as error:
@@ -230,9 +246,67 @@ class Uplink:
         if self._interest.observe(destination, dating.times.running_us - before_us):
             self._swept_place, self._subscribed_for = 0, None
 
+    def _make_deferred_changes(self, prepared: list[Reading]) -> None:
+        """Settle and number what needs no commit, and add the outgoing forms of those readings to `prepared`."""
+        outbox, destination = self._outbox, self.destination
+        # A withdrawal is sent once the readings before it are settled, and a restart must not send them after it.
+        if not (destination.refused or destination.not_retained or outbox.state.withdrawals):
+            self._settle()
+        arrivals = self.source.arrivals
+        # After a failed commit, it is unknown which reservation is on disk.
+        if arrivals and self._is_direct and not self._disk_error and len(arrivals) <= self._numbering_space():
+            self._pass_arrivals(prepared)
+        if self._save_at_us is None and outbox.has_deferred:
+            self._save_at_us = self._now.uptime_us + DEFERRAL_US
+
+    @property
+    def _is_direct(self) -> bool:
+        """Whether a new reading would have its turn at once, and would be sent or discarded, but not summarised."""
+        may_summarise = self._summaries.count or self.destination.placed.running
+        return not (self._outbox.state.waiting or may_summarise or self._is_stopping)
+
+    def _pass_arrivals(self, prepared: list[Reading]) -> None:
+        """Send all of the source's arrivals under their reserved numbers, or discard them all, if that is possible."""
+        outbox, source, state = self._outbox, self.source, self._outbox.state
+        entries = list(map(_encode, self._entries(plain_arrivals(state, source, self._route))))
+        wanted: list[Reading] = []
+        outcomes: list[str] = []  # of those to discard
+        for entry in entries:
+            form = self._form(entry, is_replaced=False)
+            if self._must_wait(form):
+                return
+            if isinstance(form, Leaves) and self._is_wanted(form.reading):
+                wanted.append(form.reading)
+            else:
+                outcomes.append(UNWANTED if isinstance(form, Leaves) else _outcome(form))
+        if wanted and not outcomes and len(wanted) <= state.reserved:
+            prepared += wanted
+            outbox.number_entries(entries)
+            state.reserved -= len(entries)
+        elif outcomes and not wanted and not state.reserved:
+            for outcome in outcomes:
+                self._count_discarded(outcome)
+        else:
+            return
+        outbox.count(TAKEN, len(entries))
+        state.mark, source.has_carried = source.mark, True
+        source.arrivals.clear()
+
+    def _renew_reservation(self) -> None:
+        """Reserve the next numbers with a commit that is made anyway, unless the next readings cannot use them."""
+        outbox, state = self._outbox, self._outbox.state
+        if state.instance != self._instance:  # an inherited reservation only runs out
+            return
+        if not (self._is_direct and self._was_last_sent) or self.source.sent_before is None:
+            state.reserved = 0
+        elif outbox.must_save:
+            state.reserved = RESERVED
+
     def _run_transaction(self, prepared: list[Reading], *, may_store: bool) -> bool:
         outbox, destination = self._outbox, self.destination
-        with outbox.transaction():
+        is_overdue = self._save_at_us is not None and self._now.uptime_us >= self._save_at_us
+        is_awaited = bool(self.source.arrivals) or self.source.needs_stored
+        with outbox.transaction(saves_deferred=is_overdue or is_awaited or self._is_stopping):
             self._interest.save(outbox.state)
             self._summaries.begin_transaction(self._privacy)
             self.retained.detect_loss(outbox.numbered, outbox.running_us)
@@ -240,10 +314,13 @@ class Uplink:
             if destination.is_open and not self._was_connected:
                 outbox.state.backlog_upto = outbox.state.last_place
             has_stored = may_store and self._store_arrivals()
+            if outbox.state.instance != self._instance and not (outbox.numbered or outbox.state.reserved):
+                outbox.use_instance(self._instance)
             has_more = self._drop_old()
             has_more |= self._number_next(prepared)
             has_more |= self._drop_excess()
             self._summaries.save()
+            self._renew_reservation()
             if self._now.uptime_us >= self._tidy_at_us:
                 self._tidy_at_us = self._now.uptime_us + TIDY_US
                 outbox.store.tidy(outbox.running_us)
@@ -258,7 +335,9 @@ class Uplink:
         self._was_connected = destination.is_open
         self.retained.committed()
         self._summaries.committed()
-        if has_stored:
+        if not outbox.has_deferred:
+            self._save_at_us = None
+        if has_stored and outbox.is_mark_saved:
             source.has_carried |= bool(source.arrivals)
             source.stored()
         self.sessions_lost += source.sessions_lost + bool(self.damage)
@@ -274,16 +353,25 @@ class Uplink:
             destination.instance, destination.acknowledged = outbox.state.instance, 0
             destination.closing = RECONNECT  # a new instance needs a new login
 
-    def _apply_answers(self) -> None:
-        outbox, source, destination = self._outbox, self.source, self.destination
+    def _settle(self) -> list[Numbered]:
+        """Remove the readings that the destination has answered, and return those that it has refused."""
+        outbox, destination = self._outbox, self.destination
         settled = outbox.settle(destination.acknowledged)
         failed = [one for one in settled if one.sequence in destination.refused] if destination.refused else []
         outbox.count(SENT, len(settled) - len(failed))
         if settled:
             self._progress_us, destination.has_carried = self._now.uptime_us, True
+            if not destination.discards_duplicates:  # its subscribers would get what a restart sends again
+                self._save_at_us = self._now.uptime_us
         if self._was_connected:  # otherwise `_record_break` has counted them, for the connection that has ended
-            self._attempts.accepted(len(settled) - len(failed) + sum(not one for one in destination.withdrawn.values()))
-        for one in failed:
+            self._attempts.accepted(len(settled) - len(failed))
+        return failed
+
+    def _apply_answers(self) -> None:
+        outbox, source, destination = self._outbox, self.source, self.destination
+        if self._was_connected:
+            self._attempts.accepted(sum(not reason for reason in destination.withdrawn.values()))
+        for one in self._settle():
             if one.sequence in self._blank_outcomes:
                 self._count_discarded(self._blank_outcomes[one.sequence])
                 continue
@@ -303,8 +391,6 @@ class Uplink:
             outbox.state.last_loss = (outbox.running_us, "the durable session had ended; its readings are missing")
         if self.damage:
             outbox.state.last_loss = (outbox.running_us, self.damage)
-        if not outbox.numbered and outbox.state.instance != self._instance:
-            outbox.use_instance(self._instance)
 
     def _store_arrivals(self) -> bool:
         """Store the source's readings, and return False if there is no space for them."""
@@ -316,19 +402,25 @@ class Uplink:
             self._blocked = "the disk is nearly full, so publishers wait"
         if self._blocked:
             return False
-        locate, running_us = outbox.dating.locate, outbox.running_us
+        inherited: list[Reading] = []
+        arrivals: Sequence[Arrival] = source.arrivals
+        if outbox.state.reserved and outbox.state.instance != self._instance:
+            inherited, arrivals = split_inherited(outbox.state, source, self._route)
+            outbox.number_entries(list(map(_encode, self._entries(inherited))))
         # This leaves out the retained values that were already forwarded.
-        selected = list(self.retained.record_arrivals(running_us))
+        selected = list(self.retained.record_arrivals(arrivals, outbox.running_us))
         if self._privacy is not None:
             mark_private(selected, self._privacy)
-        corrects = self._route.corrects_clock
-        entries = [Entry(one, *(locate(one.time_us) if corrects else (0, 0)), running_us) for one in selected]
-        outbox.add(entries)
-        outbox.count(TAKEN, sum(not one.reading.is_notice for one in entries))
+        outbox.add(self._entries(selected))
+        outbox.count(TAKEN, sum(not one.is_notice for one in (*inherited, *selected)))
         outbox.state.mark = source.mark
         if (births := source.unsaved_births()) is not None:
             outbox.store.save(BIRTHS, births)
         return True
+
+    def _entries(self, readings: Sequence[Reading]) -> list[Entry]:
+        locate, running_us, corrects = self._outbox.dating.locate, self._outbox.running_us, self._route.corrects_clock
+        return [Entry(one, *(locate(one.time_us) if corrects else (0, 0)), running_us) for one in readings]
 
     def _drop_old(self) -> bool:
         """Drop the readings that have reached the age limit. Return whether more may have."""
@@ -378,16 +470,21 @@ class Uplink:
             self._outbox.count_loss(DROPPED + "full_unwanted", cause)
         return True
 
-    def _number_next(self, prepared: list[Reading]) -> bool:
-        """Number the next wanted readings and add their outgoing forms to `prepared`. Return whether more could be."""
+    def _numbering_space(self) -> int:
+        """Return how many readings may be numbered now."""
         outbox, destination = self._outbox, self.destination
         state = outbox.state
         is_current = destination.knows_interest and destination.instance == state.instance == self._instance
         has_unsent = max(self._sent, state.acknowledged) < state.last_sequence
-        if not ((state.waiting or self._summaries.count) and is_current and self._may_send) or has_unsent:
-            return False
+        if not (is_current and self._may_send) or has_unsent:
+            return 0
         space = min(self._credit, self._settings.window - len(outbox.numbered))
-        if space <= 0 or (outbox.numbered and sum(len(one.entry) for one in outbox.numbered) >= NUMBERED_BYTES):
+        return space if space > 0 and sum(len(one.entry) for one in outbox.numbered) < NUMBERED_BYTES else 0
+
+    def _number_next(self, prepared: list[Reading]) -> bool:
+        """Number the next wanted readings and add their outgoing forms to `prepared`. Return whether more could be."""
+        outbox, state = self._outbox, self._outbox.state
+        if not (state.waiting or self._summaries.count) or not (space := self._numbering_space()):
             return False
         assert self._privacy is not None, "nothing leaves without privacy rules"
         # In a backlog every summary is overdue by the clock, although more of its readings follow.
@@ -467,6 +564,7 @@ class Uplink:
                 numbered.append(Numbered(state.last_sequence + len(numbered) + 1, row.entry, row.key is None))
                 prepared.append(reading)
             done += 1
+            self._was_last_sent = reading is not None
             # A withheld reading leaves the value that is retained upstream in place, unless it is a withdrawal.
             if row.key is not None and (
                 not isinstance(form, Withheld) or decode_entry(row.entry).reading.is_withdrawal

@@ -7,6 +7,9 @@
 The destination discards duplicates by (instance, sequence number), so a numbered reading can be sent any number of
 times. It must never get another number, and its number must never go to another reading. A restored backup or a cloned
 disk would reuse numbers, so each process first finishes the numbered readings, and then uses an instance of its own.
+
+Two changes need no commit of their own, because a restart repeats them: settling, and passing a reading straight
+through (`reservation.py`). Made outside a transaction, they are *deferred* until a transaction saves the state.
 """
 
 from collections.abc import Iterator, Sequence
@@ -26,12 +29,14 @@ _decode_state = msgspec.msgpack.Decoder(OutboxState).decode
 
 
 class Outbox:
-    """Keeps the store and the counters in step. Methods that change anything need a `transaction`."""
+    """Keeps the store and the counters in step. Only the changes that can be deferred need no `transaction`."""
 
     def __init__(self, store: OutboxStore, boot_id: str, now: Now) -> None:
         self.store = store
-        self._saved = store.load("state") or _encode(OutboxState())
-        self.state = _decode_state(self._saved)
+        self._before = store.load("state") or _encode(OutboxState())  # the state at the start of the transaction
+        self.state = _decode_state(self._before)
+        self._saved = _decode_state(self._before)  # the state on disk
+        self._saves_deferred = False
         self.dating = Dating(msgspec.msgpack.decode(store.load("times") or _encode(Times()), type=Times), boot_id, now)
         self.numbered = [one for one in store.numbered() if one.sequence > self.state.acknowledged]
         """The unacknowledged readings, with consecutive sequence numbers."""
@@ -42,21 +47,52 @@ class Outbox:
     def running_us(self) -> int:
         return self.dating.times.running_us
 
+    @property
+    def has_deferred(self) -> bool:
+        """Whether readings have been taken or settled since the state was saved."""
+        return not self.is_mark_saved or self.state.acknowledged != self._saved.acknowledged
+
+    @property
+    def is_mark_saved(self) -> bool:
+        """Whether the source may delete the readings up to `state.mark`."""
+        return self.state.mark == self._saved.mark
+
+    @property
+    def must_save(self) -> bool:
+        """Whether the current transaction will save the state."""
+        return self._saves_deferred or self.dating.is_changed or _encode(self.state) != self._before
+
     @contextmanager
-    def transaction(self) -> Iterator[None]:
-        """Save the changes that the block makes, or undo them on disk and in memory. Raises DiskError."""
-        numbered = self.numbered
+    def transaction(self, *, saves_deferred: bool = False) -> Iterator[None]:
+        """Save the changes that the block makes, or undo them on disk and in memory. Raises DiskError.
+
+        Args:
+            saves_deferred: Save the deferred changes even if the block changes nothing.
+        """
+        self._before, numbered = _encode(self.state), self.numbered
+        self._saves_deferred = saves_deferred and self.has_deferred
         try:
             with self.store.transaction():
                 yield
-                encoded = _encode(self.state)
-                if encoded != self._saved or self.dating.is_changed:
-                    self.store.save("state", encoded)
-                    self.store.save("times", _encode(self.dating.times))
+                saved = self._save() if self.must_save else self._saved
         except BaseException:
-            self.state, self.numbered = _decode_state(self._saved), numbered
+            self.state, self.numbered = _decode_state(self._before), numbered
             raise
-        self._saved, self.dating.is_changed = encoded, False
+        self._saved, self.dating.is_changed = saved, False
+
+    def _save(self) -> OutboxState:
+        """Write the state and the numbered readings, and return a copy of the state."""
+        state, saved = self.state, self._saved
+        # The readings on disk come first in `numbered`, unless they are all settled.
+        kept = 0
+        if self.numbered and state.instance == saved.instance:
+            kept = max(saved.last_sequence - state.acknowledged, 0)
+        self.store.delete_numbered(state.acknowledged if kept else saved.last_sequence)
+        if added := self.numbered[kept:]:
+            self.store.add_numbered(added)
+        self.store.save("state", encoded := _encode(state))
+        self.store.save("times", _encode(self.dating.times))
+        return _decode_state(encoded)
 
     def count(self, outcome: str, number: int = 1) -> None:
         if number:
@@ -88,12 +124,14 @@ class Outbox:
         """Bind readings to the next sequence numbers, which they already carry."""
         if readings:
             assert readings[0].sequence == self.state.last_sequence + 1, "a gap in the sequence numbers"
-            self.store.add_numbered(readings)
             self.numbered = [*self.numbered, *readings]
             self.state.last_sequence = readings[-1].sequence
 
     def number_summaries(self, summaries: Sequence[Reading]) -> None:
-        entries = (_encode(Entry(one, boot=0, uptime_us=0, queued_us=self.running_us)) for one in summaries)
+        self.number_entries([_encode(Entry(one, boot=0, uptime_us=0, queued_us=self.running_us)) for one in summaries])
+
+    def number_entries(self, entries: Sequence[bytes]) -> None:
+        """Give the next sequence numbers to readings that have not waited."""
         self.number([Numbered(number, one, False) for number, one in enumerate(entries, self.state.last_sequence + 1)])
 
     def settle(self, upto: int) -> list[Numbered]:
@@ -103,7 +141,6 @@ class Outbox:
             return []
         settled, self.numbered = self.numbered[:count], self.numbered[count:]
         self.state.acknowledged = upto
-        self.store.delete_numbered(upto)
         return settled
 
     def use_instance(self, instance: int) -> None:

@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.mqtt.publishing import retained_key
-from cluster.uplink.ends import Destination, Source
+from cluster.uplink.ends import Arrival, Destination, Source
 from cluster.uplink.forms import TOPIC, Route
 from cluster.uplink.originals import arrivals_of
 from cluster.uplink.reading import Reading
@@ -102,10 +102,10 @@ class RetainedValues:
             self._source.request_retained()
         self._is_lost = self._destination.has_lost_session = self._lacks_fingerprints = False
 
-    def record_arrivals(self, running_us: int) -> Iterator[Reading]:
+    def record_arrivals(self, arrivals: Sequence[Arrival], running_us: int) -> Iterator[Reading]:
         """Yield those of the source's arrivals that are to be stored, and record their fingerprints."""
         incoming, hides_retained = self._route.incoming, self._source.hides_retained
-        for arrival in self._source.arrivals:
+        for arrival in arrivals:
             reading = incoming(arrival)
             if not reading:
                 continue

@@ -31,6 +31,8 @@ WINDOW = 1024
 """The most readings that wait in memory to be stored."""
 SESSION_S = 30 * 86_400
 KEEP_ALIVE_US = 500_000
+OVERHEAD_BYTES = 256
+"""About what a broker's flow control counts for a notification, besides its payload."""
 
 _NOTIFIERS = (retention.WITHDRAWALS, retention.REMOVALS)
 
@@ -87,11 +89,17 @@ class SubscribingSource(ProtocolClient, Source):
         self._refusals: dict[int, str] = {}  # why subscriptions were refused, by number
         self._received = self._consumed = 0
         """The positions up to which this connection has delivered, and acknowledged, notifications."""
+        self._window = self._window_bytes = 0  # the broker's limits for unacknowledged notifications; 0 if unknown
+        self._unacknowledged = self._unacknowledged_bytes = 0  # what counts against them
         self._kept_alive_us = 0
 
     @property
     def is_current(self) -> bool:
         return self.is_open and not self._pending
+
+    @property
+    def needs_stored(self) -> bool:
+        return 2 * self._unacknowledged > self._window or 2 * self._unacknowledged_bytes > self._window_bytes
 
     def want(self, interest: NormalForm | None) -> None:
         if self._scope is None:
@@ -117,6 +125,7 @@ class SubscribingSource(ProtocolClient, Source):
 
     def stored(self) -> None:
         self.arrivals.clear()
+        self._unacknowledged = self._unacknowledged_bytes = 0
         if self._received > self._consumed:
             self._consumed = self._received
             self._write(frames.Consumed(self._consumed))
@@ -132,7 +141,7 @@ class SubscribingSource(ProtocolClient, Source):
         super().disconnected()
         self._pending.clear()
         self._refusals.clear()
-        self._received = self._consumed = 0
+        self._received = self._consumed = self._unacknowledged = self._unacknowledged_bytes = 0
 
     def _hello(self, user: str, password: str) -> frames.Hello:
         # With `reports_handed` and no such reports, restarts never make a reading a dead letter.
@@ -194,6 +203,8 @@ class SubscribingSource(ProtocolClient, Source):
             self.owes_retained |= min(settled, sent) > position
             position = min(max(position, settled), sent)
         self.mark = (welcome.session, position)
+        self.sent_before = 0 if welcome.positions is None else welcome.positions[1]
+        self._window, self._window_bytes = welcome.receive_window, welcome.flight_bytes
         self._resubscribe(columns.unpack(UINT32, welcome.held))
 
     def _resubscribe(self, existing: Collection[int]) -> None:
@@ -236,8 +247,14 @@ class SubscribingSource(ProtocolClient, Source):
                 if not is_auxiliary:
                     is_replay = bool(flags & frames.GIVEN)
                     arrival = Arrival(publication, publisher, instance, sequence, time_us, is_replay)
-                    self.arrivals += arrivals_of(arrival) if is_split(publication) else [arrival]
+                    if is_split(publication):
+                        self.arrivals += arrivals_of(arrival)
+                    else:
+                        arrival.position = position
+                        self.arrivals.append(arrival)
         self.mark = (session, last_position)
+        self._unacknowledged += len(frame.redelivered)
+        self._unacknowledged_bytes += len(frame.payload) + OVERHEAD_BYTES * len(frame.redelivered)
 
 
 def _within(scope: Filter, interest: NormalForm) -> str | None:

@@ -88,6 +88,8 @@ class OutboxState(msgspec.Struct, array_like=True):
     """The running time and the description of the latest loss or refusal."""
     awaited: bytes | None = None
     """The interest whose subscribers a restarted uplink waits for (`interest.py`), encoded like `interest`."""
+    reserved: int = 0
+    """How many numbers after `last_sequence` belong to the source's positions after `mark` (`reservation.py`)."""
 
 
 class OutboxStore(Protocol):

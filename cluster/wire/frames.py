@@ -697,6 +697,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """Always false. The fields are sent by position, so it keeps its place."""
     delays: bool = False
     """Whether the Settle frame supports `delays_ms`."""
+    receive_window: int = 0
+    """Durable sessions only: how many notifications may be unacknowledged, at most as many as Hello requests."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):

@@ -71,7 +71,7 @@ async def running_gateway(
         counts_storage=outbox.send == "stored",
         edge=name,
     )
-    receiver = PublishingDestination(home_prefix + HOME_IDS[1], compress=False, asks_interest=False)
+    receiver = PublishingDestination(home_prefix + HOME_IDS[1], compress=False, asks_interest=False, is_local=True)
     try:
         commands = SubscribingSource(f"{client_id}/down", None, also=down.filters)
     except FilterError as error:

@@ -30,7 +30,7 @@ from cluster.uplink.store import DiskError
 
 TICK_S = 0.25
 STOP_S = 8.0
-"""How long a stop waits for the summaries to arrive. Docker kills a container after ten seconds."""
+"""How long a stop waits for the disk, and for the summaries to arrive. Docker kills a container after ten seconds."""
 LOSS_LOG_S = 60.0
 """The minimum time between two log lines about dropped or refused readings."""
 
@@ -90,18 +90,21 @@ class RunningUplink:
         """Queue the refused readings again, and return their number. Raises DiskError."""
         return await self._ask(self._machine.retry_refused)
 
-    async def send_summaries(self) -> None:
-        """Before a stop, send the open summaries and wait for their acknowledgement, unless the line is down."""
-        if not (self._status.placed_reports or self._status.open_summaries):
-            return
+    async def finish(self) -> None:
+        """Before a stop, save the outbox's deferred changes, and deliver the open summaries unless the line is down."""
+        has_summaries = bool(self._status.placed_reports or self._status.open_summaries)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STOP_S):
                 await self._ask(self._machine.stop)
-                while self._status.connected and self._status.open_summaries + self._status.numbered:
-                    self._turned.clear()
-                    await self._turned.wait()
-        if unsent := self._status.open_summaries + self._status.numbered:
+                await self._next_turn()
+                while has_summaries and self._status.connected and self._status.open_summaries + self._status.numbered:
+                    await self._next_turn()
+        if has_summaries and (unsent := self._status.open_summaries + self._status.numbered):
             log.warning("summaries or readings that wait for the next start, and may miss their reports: %d", unsent)
+
+    async def _next_turn(self) -> None:
+        self._turned.clear()
+        await self._turned.wait()
 
     def _post(self, function: Callable[[], None]) -> None:
         self._posted.append(function)
@@ -209,7 +212,7 @@ async def running_uplink(
                     yield uplink
                 finally:  # a signal stops a gateway by cancelling the body
                     if not any(task.done() for task in tasks):
-                        await uplink.send_summaries()
+                        await uplink.finish()
                 for task in tasks:
                     task.cancel()
         except BaseExceptionGroup as errors:

@@ -9,7 +9,7 @@ from cluster.language import normal_matches
 from cluster.uplink.dating import Dating
 from cluster.uplink.forms import Route
 from cluster.uplink.machine import Uplink
-from cluster.uplink.outbox import ROW_BYTES
+from cluster.uplink.outbox import ROW_BYTES, Outbox
 from cluster.uplink.privacy import rules
 from cluster.uplink.reading import Leaves
 from cluster.uplink.source import SubscribingSource
@@ -94,6 +94,25 @@ def redelivery_not_recognised():
     return wrapped(SubscribingSource, "_resume", resume)
 
 
+def reservation_not_inherited():
+    def start(original, outbox, *given):
+        original(outbox, *given)
+        outbox.state.reserved = 0
+
+    return wrapped(Outbox, "__init__", start)
+
+
+def discarded_within_a_reservation():
+    def pass_arrivals(original, uplink, prepared):
+        original(uplink, prepared)
+        state = uplink._outbox.state
+        reserved, state.reserved = state.reserved, 0
+        original(uplink, prepared)
+        state.reserved = reserved
+
+    return wrapped(Uplink, "_pass_arrivals", pass_arrivals)
+
+
 def interest_on_raw_values():
     def form(original, uplink, entry, **named):
         uplink.raw = decode_entry(entry).reading
@@ -135,6 +154,9 @@ MUTANTS = {
     "numbered-again-under-a-new-instance": (numbered_again_at_start, "duplicated"),
     "instance-kept-after-a-restore": (instance_kept, "lost"),
     "redelivery-not-recognised": (redelivery_not_recognised, "duplicated"),
+    "reservation-not-inherited": (reservation_not_inherited, "duplicated"),
+    "discarded-within-a-reservation": (discarded_within_a_reservation, "duplicated"),
+    "acknowledged-before-saved": (lambda: patch.object(Outbox, "is_mark_saved", True), "lost"),
     "interest-on-raw-values": (interest_on_raw_values, "lost"),
     "hold-time-ignored": (hold_time_ignored, "before its interval"),
     "new-rule-skips-what-waits": (new_rule_skips_what_waits, "a private reading"),

@@ -146,6 +146,7 @@ class MemoryStore(OutboxFile):
         )
         self.fault = None
         self.is_full = False
+        self.commits = 0  # those that have changed anything
 
     def lacks_space(self):
         return self.is_full
@@ -158,11 +159,13 @@ class MemoryStore(OutboxFile):
         changes = self._database.total_changes
         with super().transaction():
             yield
-            fault = self.fault if self._database.total_changes > changes else None
+            has_changed = self._database.total_changes > changes
+            fault = self.fault if has_changed else None
             if fault == "before":
                 raise Killed
             if fault == "disk":
                 raise DiskError("outbox: attempt to write a readonly database")
+        self.commits += has_changed
         if fault == "after":
             raise Killed
 

@@ -58,6 +58,7 @@ class Site:
         self.never = {"door"}
         self.coarsens_time = rng.random() < 0.3
         self.restores = rng.random() < 0.2
+        self.is_steady = seed % 3 == 0  # nearly every reading is sent, so that long runs of them have reserved numbers
         self.settings = OutboxSettings(
             window=rng.choice((2, 16, 4096)), backlog="beside" if rng.random() < 0.2 else "first", grace=seed % 2 * 2
         )
@@ -111,6 +112,8 @@ class Site:
         sensor = rng.choice(self.sensors)
         raw = {"n": len(sensor.publications), "power": rng.randrange(10) * 100 + rng.choice((7, 63)), "name": "Ana"}
         raw |= rng.choice([{"kind": "meter"}] * 6 + [{"kind": "door"}, {"kind": "lamp"}, {}])
+        if self.is_steady and rng.random() < 0.95:
+            raw |= {"kind": "meter", "power": 500 + raw["power"] % 500}
         self.readings[sensor.name, raw["n"]] = raw
         if sensor is self.sensors[0]:  # as an MQTT message arrives, with its raw payload
             raw = payload_attributes(json.dumps(raw).encode(), 1, False, 65_536) | {"topic": "meters/1"} | raw
@@ -119,11 +122,14 @@ class Site:
     def disturb(self):
         rng, process = self.rng, self.process
         self.faults += 1
-        match rng.choice(["cut", "cut", "kill", "kill", "disk", "city", "visitor", "visitor", "rules", "power"]):
+        kinds = ["cut", "cut", "kill", "kill", "restart", "disk", "city", "visitor", "visitor", "rules", "power"]
+        match rng.choice(kinds):
             case "cut":
                 process.cut(silently=rng.random() < 0.3)
             case "kill":
                 process.store.fault = rng.choice(("before", "after"))
+            case "restart":
+                process.restart()
             case "disk":
                 process.store.fault = "disk"
             case "city":

@@ -80,7 +80,9 @@ async def replayed(link, count):
     """Make a link's source deliver its retained messages again, and wait until the link has seen them."""
     machine = link.forward._machine
     seen, record = [], machine.retained.record_arrivals
-    machine.retained.record_arrivals = lambda running_us: seen.extend(machine.source.arrivals) or record(running_us)
+    machine.retained.record_arrivals = lambda arrivals, running_us: (
+        seen.extend(arrivals) or record(arrivals, running_us)
+    )
     link.forward._post(machine.source.request_retained)
     await until(lambda: len(seen) >= count)
 

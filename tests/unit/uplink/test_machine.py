@@ -267,6 +267,8 @@ def test_a_reading_that_is_too_large_for_upstream_is_kept_and_blocks_nothing():
     [(reading, reason)] = site.process.machine.refused()
     assert (site.numbers, reading.attributes["n"], site.status.refused) == ([1], 0, 1)
     assert "the limit is 2048" in reason
+    site.process.machine.stop()
+    site.run(0.1)
     site.process.upstream = site.city = Broker(site.clock)
     site.clients[1] = site.reader = Subscriber(site.city, "reader", "true")
     site.process.restart()
