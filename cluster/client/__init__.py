@@ -23,6 +23,7 @@ Its helpers:
     signatures       typed overloads for the rule keywords of `subscribe`
     filters          conversion of any filter form to the text that is sent
     loop_thread      the event loop thread of the blocking client
+    calls            calls from other threads into that loop, with and without waiting
     threads          work that must stay out of the event loop, and support for gevent
     opening          the result of `subscribe`, for `await` or `async with`
     abandonment      closes a client that has no references

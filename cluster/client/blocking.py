@@ -3,9 +3,10 @@
 It runs the asyncio client in a background thread, which handles heartbeats and acknowledgements while the program does
 other work. Any thread may call it, but each stream supports only one reader at a time.
 
-A thread switch costs about 50 µs, so data crosses in batches: a stream fetches many queued notifications at once, and
-`publish_many` encodes in the caller's thread. Durable notifications are still acknowledged individually, because the
-stream reports each one to the event loop without waiting.
+A thread switch costs far more than a publication, so data crosses in batches. A stream fetches many queued
+notifications at once, and readings are validated and encoded in the caller's thread. Calls that need no answer do not
+wait for the event loop: publications with `ack="none"` (`core/reservation.py`), acknowledgements and a stream's reports
+of what it has returned (`calls.py`), and a group member's reads (`groups/preview.py`).
 """
 
 import asyncio
@@ -13,23 +14,22 @@ import contextlib
 import inspect
 import random
 import weakref
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from concurrent.futures import CancelledError
+from functools import partial
 from typing import Any, Literal, Self, Unpack
 
 from cluster.client.address import OMITTED_URL, Connector
 from cluster.client.blocking_source import BlockingSource
-from cluster.client.channel import closed
 from cluster.client.client import Client, Leftover, checked_seconds, connect
-from cluster.client.core.attributes import AttributePacker, Limits, Value
+from cluster.client.core.attributes import Limits, Value
 from cluster.client.core.models import Publishable
-from cluster.client.core.notification import Notification
+from cluster.client.core.notification import Notification, checked_delay_s, checked_reason
+from cluster.client.core.positions import Positions
 from cluster.client.core.tables import Table, library_of, pack_rows
 from cluster.client.credentials import Password
 from cluster.client.decoding import BlockingDecodedStream, Columns
 from cluster.client.events import ConnectionEvent
-from cluster.client.loop_thread import Crossing, LoopThread, result_of
+from cluster.client.loop_thread import Crossing, LoopThread
 from cluster.client.publisher import Acknowledge
 from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Policy, Stream, Subscription, SubscriptionGroup
@@ -138,6 +138,12 @@ def _timeout_s(timeout: Duration | None) -> float | None:
     return seconds
 
 
+def _settle_unless_over(positions: Positions, settle: Callable[[], None]) -> None:
+    """Treat a posted call as lost in flight if its session has ended since. The program's next call raises that."""
+    if positions.over is None:
+        settle()
+
+
 class BlockingClient:
     """A thread-safe, blocking version of `Client`, created by `connect_sync`. See `Client` for each method's
     details.
@@ -146,6 +152,8 @@ class BlockingClient:
     def __init__(self, client: Client, thread: LoopThread) -> None:
         self._client = client
         self._thread = thread
+        self._channel = client._channel
+        self._channel.reserves = thread.is_independent
 
     @property
     def client_id(self) -> str:
@@ -218,15 +226,25 @@ class BlockingClient:
 
     def ack(self, notification: Notification, *, upto: bool = False) -> None:
         """Acknowledge a notification of a durable session; see `Notification.ack`."""
-        self._thread.run(notification.ack(upto=upto))
+        self._settle(notification, partial(notification._of_session().acknowledge, notification.position, upto=upto))
 
     def refuse(self, notification: Notification, delay: Duration = 0, *, free_slot: bool = False) -> None:
         """Request redelivery of a notification of a durable session; see `Notification.refuse`."""
-        self._thread.run(notification.refuse(delay, free_slot=free_slot))
+        self._settle(notification, partial(notification._refuse, checked_delay_s(delay), free_slot))
 
     def reject(self, notification: Notification, reason: str = "") -> None:
         """Make a notification of a durable session a dead letter; see `Notification.reject`."""
-        self._thread.run(notification.reject(reason))
+        positions = notification._of_session()
+        self._settle(notification, partial(positions.reject, notification.position, checked_reason(reason)))
+
+    def _settle(self, notification: Notification, settle: Callable[[], None]) -> None:
+        positions = notification._of_session()
+        if positions.over is not None:
+            self._thread.call(settle)  # which raises why the session has ended
+        elif notification._is_suspect:
+            self._thread.call(settle)  # the next one may crash the program, which must not make this one a dead letter
+        else:
+            self._thread.post(partial(_settle_unless_over, positions, settle))
 
     @property
     def limits(self) -> Limits:
@@ -273,9 +291,9 @@ class BlockingClient:
             TimeoutError: `timeout_s` has passed, which defaults to that of `connect_sync`. The reading may still be
                 delivered, unless the client was disconnected during the whole call.
         """
-        return self._thread.run(
-            self._client.publish(attributes, ack=ack, valid_for=valid_for, key=key), _timeout_s(timeout_s)
-        )
+        seconds = _timeout_s(timeout_s)
+        offer = self._client._offer_of(attributes, ack, valid_for, key)
+        return self._channel.post(offer) or self._thread.run(self._client._send(offer), seconds)
 
     def unpublish(
         self, sequence: int | None = None, *, instance: int | Literal["any"] | None = None, key: str | None = None
@@ -293,30 +311,34 @@ class BlockingClient:
         """
         if library_of(publications):  # reading a table never blocks, so its rows need not cross threads one by one
             return self._thread.wait(self._client.publish_many(publications, ack=ack, valid_for=valid_for))
-        packer = AttributePacker(self._client.limits, flatten_lists=self._client._packer.flatten_lists)
         crossing = Crossing()
-        future = self._thread.submit(self._client._publish_packed(crossing.batches(), ack, valid_for))
-        future.add_done_callback(lambda _: crossing.abandon())
+
+        async def publish() -> int:
+            try:
+                return await self._client._publish_packed(crossing.batches(), ack, valid_for)
+            finally:
+                crossing.abandon()
+
+        call = self._thread.submit(publish())
         try:
-            for packed in pack_rows(publications, packer):
+            for packed in pack_rows(publications, self._client._packer):
                 if not crossing.put(packed):
-                    break  # publishing has failed, and `future` holds the error
+                    break  # publishing has failed, and `call` holds the error
         except Exception as error:
             crossing.end(error)  # the event loop adds which rows were published
             # Wait for the earlier items to be published. The iterable's own exception takes precedence over their
             # failure, but a RejectedError must not, because its counts would be wrong.
             try:
-                failure = future.exception()
-            except CancelledError:
-                failure = closed()
-            if isinstance(error, RejectedError) and failure is not None and failure is not error:
-                raise failure from error
+                call.result()
+            except Exception as failure:
+                if isinstance(error, RejectedError) and failure is not error:
+                    raise failure from error
             raise
         except BaseException:
-            future.cancel()
+            call.cancel()
             raise
         crossing.end()
-        return result_of(future)
+        return call.result()
 
     def advertise(
         self,
@@ -463,9 +485,6 @@ class BlockingStream[StreamT: Stream]:
         self._thread = thread
         self._stream = stream
         self._taken = stream._inbox.fetched
-        self._unreported: deque[list[Notification]] = deque()
-        """The durable notifications that each call has returned, of which the event loop has not been informed yet."""
-        self._report_due = False
         self._channel = stream._channel
         weakref.finalize(self, self._channel.call_threadsafe, stream._abandon).atexit = False
 
@@ -507,7 +526,7 @@ class BlockingStream[StreamT: Stream]:
         if not self._fetch(1, timeout_s):
             return None
         notification = self._taken.popleft()
-        if notification.position:
+        if notification.position and self._stream._may_prefetch:
             self._hand([notification], notification.redelivered)
         return notification
 
@@ -522,7 +541,7 @@ class BlockingStream[StreamT: Stream]:
         if not self._fetch(limit, timeout_s):
             return []
         taken = [self._taken.popleft() for _ in range(min(limit, len(self._taken)))]
-        if durable := [notification for notification in taken if notification.position]:
+        if self._stream._may_prefetch and (durable := [one for one in taken if one.position]):
             self._hand(durable, any(notification.redelivered for notification in durable))
         return taken
 
@@ -543,6 +562,10 @@ class BlockingStream[StreamT: Stream]:
         if self._taken and not self._channel.stopped:
             return True
         seconds = None if timeout_s is None else seconds_of(timeout_s, "timeout_s")
+        if limit == 1 and self._thread.is_independent and (claimed := self._stream._claim()) is not None:
+            self._taken.append(claimed)
+            self._hand([claimed], redelivered=False)
+            return True
         try:
             self._thread.wait(self._take(limit, seconds))
         except ConnectionLostError:
@@ -555,23 +578,12 @@ class BlockingStream[StreamT: Stream]:
 
     def _hand(self, notifications: list[Notification], redelivered: bool) -> None:
         """Inform the event loop that the program received these notifications, before it handles any later call."""
-        if not self._stream._may_prefetch:
-            return  # the fetch has informed it
-        self._unreported.append(notifications)
-        if self._report_due and not redelivered:
-            return
-        self._report_due = True
+        report = partial(self._stream._hand_next, notifications)
         with contextlib.suppress(ConnectionLostError):  # after a close, the broker redelivers the notifications
             if redelivered:
-                self._thread.wait(self._report())  # wait, because processing them may crash the program again
+                self._thread.call(report)  # wait, because processing them may crash the program again
             else:
-                self._thread.submit(self._report())
-
-    async def _report(self) -> None:
-        self._report_due = False
-        while self._unreported:
-            self._stream._acknowledge_previous()
-            self._stream._hand(self._unreported.popleft())
+                self._thread.post(report)
 
     def close(self) -> None:
         """Close the stream, and discard its queued notifications unless it was opened with `keep=True`.
@@ -586,7 +598,11 @@ class BlockingStream[StreamT: Stream]:
         if self._stream._may_prefetch:
             limit = max(limit, ahead if 0 < ahead < TAKE_MAX else TAKE_MAX)
         async with asyncio.timeout(timeout_s):
-            self._taken.extend(await self._stream._prefetch(limit))
+            taken = await self._stream._prefetch(limit)
+        self._taken.extend(taken)
+        # The read after a redelivery must report its acknowledgement before it returns.
+        if limit == 1 and taken and not taken[0].redelivered and self._thread.is_independent:
+            self._stream._preview(TAKE_MAX)
 
     def __enter__(self) -> Self:
         self._stream._is_in_block = True
@@ -597,7 +613,6 @@ class BlockingStream[StreamT: Stream]:
 
     def _end(self, end: Callable[[], Awaitable[None]]) -> None:
         async def close_stream() -> None:
-            await self._report()  # an interrupt may have prevented the last report
             self._stream._unfetch()
             await end()
 

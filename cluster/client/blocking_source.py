@@ -23,13 +23,7 @@ class BlockingSource:
     @property
     def interest(self) -> Interest:
         """The interest in this source's readings right now."""
-
-        async def read() -> Interest:
-            return self._source.interest
-
-        with suppress(ConnectionLostError):
-            return self._thread.run(read())
-        return Interest()
+        return self._source.interest if self._thread.is_running else Interest()
 
     @property
     def wanted(self) -> bool:
@@ -67,7 +61,12 @@ class BlockingSource:
         **named: Any,
     ) -> int | None:
         """Publish a reading if it is wanted, and return its sequence number or None; see `Source.publish`."""
-        return self._thread.run(self._source.publish(attributes, ack=ack, valid_for=valid_for, key=key, **named))
+        self._thread.check_running()
+        self._source._raise_if_closed()
+        offer = self._source._offer_if_wanted(attributes, named, ack, valid_for, key)
+        if offer is None:
+            return None
+        return self._source._channel.post(offer) or self._thread.run(self._source._client._send(offer))
 
     def move(self, attributes: Mapping[str, Any] | None = None, /, **named: Any) -> None:
         """Change some announced attributes; see `Source.move`."""

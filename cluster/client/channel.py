@@ -14,6 +14,7 @@ from cluster.client.core.publishing import CHUNK_BYTES_MAX, Offer
 from cluster.client.core.requests import Request
 from cluster.client.link import Link
 from cluster.errors import ConnectionLostError, KittiwakeError
+from cluster.wire.frames import ACKNOWLEDGE_NONE
 
 
 class Channel:
@@ -41,6 +42,8 @@ class Channel:
         self.readers: set[asyncio.Future[None]] = set()
         """The futures on which tasks wait for notifications. Nothing else may keep those tasks alive."""
         self.timeout_s: float | None = None  # how long `publish_many` waits without progress
+        self.reserves = False
+        """Whether each flush reserves the free publish window for `post`."""
         self._pid = os.getpid()
         self.failure: ConnectionLostError | None = None
         """Why the client has ended, or None while it is running."""
@@ -122,6 +125,8 @@ class Channel:
         if self._flush_handle is not None:
             self._flush_handle.cancel()
             self._flush_handle = None
+        if self.reserves:
+            self.protocol.publishing.renew_reservation()
         if self.link is not None:
             frames = self.protocol.take_output()
             if frames:
@@ -138,6 +143,21 @@ class Channel:
             self.flush()
         else:
             self.flush_soon()
+
+    def post(self, offer: Offer) -> int:
+        """Number one publication from any thread, without waiting. Return 0 if the event loop must offer it instead."""
+        reservation = self.protocol.publishing.reservation
+        if reservation is None or offer.acknowledge != ACKNOWLEDGE_NONE or os.getpid() != self._pid:
+            return 0
+        sequence = reservation.add(offer, offer.size)
+        if sequence and not reservation.is_flush_due:
+            reservation.is_flush_due = self.call_threadsafe(self.flush)
+        return sequence
+
+    def stop_reserving(self) -> None:
+        """Admit what `post` has numbered, and make it refuse from now on."""
+        self.reserves = False
+        self.protocol.publishing.close_reservation()
 
     def withdraw(self, offer: Offer) -> None:
         """Cancel a publish call. Publications that already have sequence numbers are still sent."""
@@ -161,6 +181,7 @@ class Channel:
     async def drain(self) -> None:
         """Refuse new calls, and wait until the broker has acknowledged all publications."""
         self.closing = True
+        self.stop_reserving()
         self.flush()
         await self._drained.wait()
 

@@ -207,6 +207,7 @@ class ClientConnection:
         """End the client permanently, and pass the error to every pending call and every stream."""
         if self._channel.failure is not None:
             return
+        self._channel.stop_reserving()
         self._notices.unconfirmed(error.reason)
         self._channel.fail(error)
         self.events.emit("closed", error.reason)
@@ -220,6 +221,7 @@ class ClientConnection:
 
     def stop(self, error: ConnectionLostError, *, goodbye: bool = False, end_session: bool = False) -> None:
         """End the client with this error, close its connections and cancel the task that reconnects."""
+        self._channel.stop_reserving()
         self._channel.end_dependants(error)  # while they can still send their last frames
         link, self._channel.link = self._channel.link, None
         if goodbye and self._channel.failure is None and link is not None:

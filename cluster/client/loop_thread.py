@@ -2,22 +2,23 @@
 
 import asyncio
 import atexit
+import functools
 import logging
 import os
 import threading
 import time
 import weakref
-from collections.abc import AsyncIterator, Coroutine
-from concurrent.futures import CancelledError, Future
+from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
 
 from cluster.client.abandonment import close_abandoned
-from cluster.client.channel import closed, forked
+from cluster.client.calls import Call, PostedCalls
+from cluster.client.channel import Channel, closed, forked
 from cluster.client.client import Client
 from cluster.client.connection import CLOSE_TIMEOUT_S
 from cluster.client.core.publishing import CHUNK_BYTES_MAX, CHUNK_COUNT_MAX
 from cluster.client.notices import LOG
-from cluster.client.threads import CallbackThread, isolate_greenlet
+from cluster.client.threads import CallbackThread, is_greenlet, isolate_greenlet
 from cluster.errors import ConnectionLostError
 
 GATHERED_MAX = 4 * CHUNK_COUNT_MAX
@@ -27,18 +28,8 @@ CALLBACKS_S = 1.0
 """How long `stop` waits for the last log records and events. Its caller may hold a lock that they need."""
 
 _current = threading.local()  # in an event loop's thread, `callbacks` is that loop's CallbackThread
-_clients: weakref.WeakKeyDictionary[Client, CallbackThread] = weakref.WeakKeyDictionary()
-
-
-def result_of[T](future: Future[T]) -> T:
-    """Wait for a submitted coroutine, and cancel it if the caller is interrupted."""
-    try:
-        return future.result()
-    except CancelledError:
-        raise closed() from None
-    except BaseException:
-        future.cancel()
-        raise
+_exiting = threading.Event()  # set once the exit handler has begun
+_clients: weakref.WeakKeyDictionary[Client, tuple[CallbackThread, PostedCalls]] = weakref.WeakKeyDictionary()
 
 
 class LoopThread:
@@ -60,34 +51,60 @@ class LoopThread:
         for logger in (LOG, logging.getLogger("asyncio")):
             logger.addFilter(_log_elsewhere)
         self.callbacks = CallbackThread()
-        arguments = self._loop, self.callbacks
+        self._posted = PostedCalls(self._loop)
+        arguments = self._loop, self.callbacks, self._posted
         self._thread = threading.Thread(target=_main, args=arguments, name="kittiwake client", daemon=True)
         self._thread.start()
 
     def serve(self, client: Client) -> None:
         """Connect the client, and take care of it if the program does not close it."""
         self.wait(client._start())
-        _clients[client] = self.callbacks
+        _clients[client] = self.callbacks, self._posted
+        _register_exit_handler(self._pid)
         weakref.finalize(self, _abandon, client, self._loop).atexit = False
 
     @property
     def stopped(self) -> bool:
         return self._stopping
 
-    def submit[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    @property
+    def is_running(self) -> bool:
+        """Whether the event loop runs in this process."""
+        return not self._stopping and os.getpid() == self._pid
+
+    @property
+    def is_independent(self) -> bool:
+        """Whether the event loop runs even if no caller waits for it. It does not under gevent, or during the exit."""
+        return self._posted.is_open and self.is_running
+
+    def check_running(self) -> None:
+        """Raise ConnectionLostError after `stop`, or in a forked child, which has no loop thread."""
+        if not self.is_running:
+            raise closed() if os.getpid() == self._pid else forked(self._pid)
+
+    def submit[T](self, coroutine: Coroutine[Any, Any, T]) -> Call[T]:
         """Schedule a coroutine on the event loop. Raises ConnectionLostError after `stop` or a fork."""
         try:
-            if os.getpid() != self._pid:  # a forked child has no loop thread, and would wait forever
-                raise forked(self._pid)
+            self.check_running()  # in a forked child, the lock may be held forever
             if threading.current_thread() is self._thread:
                 raise RuntimeError("a blocking call in the client's own thread would wait forever")
             with self._lock:
                 if self._stopping:
                     raise closed()
-                return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+                return Call(coroutine, self._loop, self._posted)
         except Exception:
             coroutine.close()
             raise
+
+    def post(self, function: Callable[[], object]) -> None:
+        """Like `call`, but wait only if the event loop is far behind or is not independent."""
+        self.check_running()
+        if not self._posted.add(function):
+            self.call(function)
+
+    def call(self, function: Callable[[], object]) -> None:
+        """Run a function in the event loop, before any later call, and wait for it."""
+        self.wait(_called(function))
 
     def run[T](self, coroutine: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
         """Like `wait`, but cancel the coroutine and raise TimeoutError after `timeout_s`, or the default limit."""
@@ -102,7 +119,7 @@ class LoopThread:
 
     def wait[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the event loop and return its result. Interrupting the caller cancels the coroutine."""
-        return result_of(self.submit(coroutine))
+        return self.submit(coroutine).result()
 
     def stop(self) -> None:
         """Stop the event loop and join its thread. Does nothing in a forked child."""
@@ -116,8 +133,11 @@ class LoopThread:
         self.callbacks.join(CALLBACKS_S)
 
 
-def _main(loop: asyncio.AbstractEventLoop, callbacks: CallbackThread) -> None:
-    isolate_greenlet()
+def _main(loop: asyncio.AbstractEventLoop, callbacks: CallbackThread, posted: PostedCalls) -> None:
+    if is_greenlet():
+        isolate_greenlet()
+    else:
+        posted.is_open = not _exiting.is_set()
     _current.callbacks = callbacks
     try:
         loop.run_forever()
@@ -128,6 +148,10 @@ def _main(loop: asyncio.AbstractEventLoop, callbacks: CallbackThread) -> None:
             loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
         loop.run_until_complete(loop.shutdown_asyncgens())
         loop.close()
+
+
+async def _called(function: Callable[[], object]) -> None:
+    function()
 
 
 async def _limited[T](coroutine: Coroutine[Any, Any, T], seconds: float) -> T:
@@ -147,19 +171,36 @@ def _abandon(client: Client, loop: asyncio.AbstractEventLoop) -> None:
     close_abandoned(client._channel, close)
 
 
-@atexit.register
 def _flush_at_exit() -> None:
     """Let unclosed clients send what is pending. They stay open, because later exit handlers may still use them."""
+    _exiting.set()
     deadline_s = time.monotonic() + CLOSE_TIMEOUT_S
-    for client, callbacks in list(_clients.items()):
+    for client, (callbacks, posted) in list(_clients.items()):
         channel, flushed = client._channel, threading.Event()
-        if not client.closed and channel.call_threadsafe(channel.report_consumed):
-            channel.call_threadsafe(flushed.set)
+        posted.is_open = False
+        if not client.closed and channel.call_threadsafe(functools.partial(_flush_finally, channel, posted, flushed)):
             flushed.wait(deadline_s - time.monotonic())
             while client.unacknowledged and not client.closed and time.monotonic() < deadline_s:
                 time.sleep(0.005)
             client._notices.unconfirmed("the program exits")
         callbacks.join(CALLBACKS_S)  # an abandoned client's own warning is logged there
+
+
+def _flush_finally(channel: Channel, posted: PostedCalls, flushed: threading.Event) -> None:
+    """Send what the program has posted. Later calls wait for the event loop, because no other flush follows."""
+    posted.run()
+    channel.stop_reserving()
+    channel.report_consumed()
+    channel.running_loop.call_soon(flushed.set)  # after the acknowledgements on a worker group's connections
+
+
+@functools.cache
+def _register_exit_handler(pid: int) -> None:
+    """Register the handler once in each process, because a forked child of `multiprocessing` discards its parent's."""
+    atexit.register(_flush_at_exit)
+
+
+_register_exit_handler(os.getpid())
 
 
 def _log_elsewhere(record: logging.LogRecord) -> bool:

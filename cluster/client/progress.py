@@ -82,7 +82,7 @@ class Progress:
             raise error
 
     def _annotate(self, error: BaseException) -> None:
-        if self._has_timed_out and isinstance(error, TimeoutError):  # asyncio drops its notes between threads
+        if self._has_timed_out and isinstance(error, TimeoutError):  # the message alone must say what was sent
             error.args = (f"{error} ({self._summary()})",)
         else:
             error.add_note(self._summary())

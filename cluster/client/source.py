@@ -17,6 +17,7 @@ import msgspec
 from cluster.client.channel import Channel
 from cluster.client.core.attributes import reading_of
 from cluster.client.core.models import Publishable, unpack_model
+from cluster.client.core.publishing import Offer
 from cluster.client.core.requests import refusal
 from cluster.client.notices import LOG
 from cluster.client.publisher import Acknowledge, PublishingClient
@@ -63,10 +64,11 @@ class Source:
         self._fresh_s = fresh_s
         self._fresh_due_s = -math.inf if fresh_s else math.inf  # when a reading is next sent even if unwanted
         self._attributes: dict[str, Any] = {}  # the announced attributes
-        self._fixed: dict[str, Any] = {}  # those with a single value, which `publish` adds to each reading
-        self._announcement: Announcement | None = None
-        self._answer: InterestChanged | None = None  # the broker's frame from which `_interest` was computed
-        self._interest = Interest()
+        # Other threads read these pairs, so each is replaced as a whole.
+        self._announced: tuple[Announcement, dict[str, Any]] | None = None
+        """The announcement, and its attributes with a single value, which `publish` adds to each reading."""
+        self._latest: tuple[InterestChanged | None, Interest] = None, Interest()
+        """The broker's frame that `interest` has seen last, and the result."""
         self._warning = ""
         self._changed = asyncio.Event()
         self._withheld = 0
@@ -76,11 +78,12 @@ class Source:
     def interest(self) -> Interest:
         """The interest in this source's readings right now."""
         answer = None if self.closed else self._state.interest(self._frame.number)
-        if answer is not self._answer:
-            self._answer, interest = answer, _interest_of(answer)
-            if interest != self._interest:
-                self._interest = interest
-        return self._interest
+        seen, interest = self._latest
+        if answer is not seen:
+            if (changed := _interest_of(answer)) != interest:
+                interest = changed
+            self._latest = answer, interest
+        return interest
 
     @property
     def wanted(self) -> bool:
@@ -143,11 +146,19 @@ class Source:
             ConnectionLostError: The client has ended.
         """
         self._check_open()
-        assert self._announcement is not None, "a source is announced before it is returned"
+        offer = self._offer_if_wanted(attributes, named, ack, valid_for, key)
+        return None if offer is None else await self._client._send(offer)
+
+    def _offer_if_wanted(
+        self, attributes: Publishable | None, named: dict[str, Any], ack: Acknowledge, valid_for: Duration, key: str
+    ) -> Offer | None:
+        """Validate and encode the arguments of `publish`, or withhold the reading. Any thread may call this."""
+        assert self._announced is not None, "a source is announced before it is returned"
+        announcement, fixed = self._announced
         given = {**({} if attributes is None else reading_of(attributes)), **named}
         # Merged after flattening, because a nested model repeats fixed attributes such as `place.lat`.
-        reading = self._fixed | msgspec.msgpack.decode(self._client._packer.pack(given))
-        if misfit := self._announcement.misfit(reading):
+        reading = fixed | msgspec.msgpack.decode(self._client._packer.pack(given))
+        if misfit := announcement.misfit(reading):
             raise RejectedError(f"{misfit}; the source announced {self._frame.filter}")
         if not valid_for and not key and _clock() >= self._fresh_due_s:
             self._fresh_due_s = _clock() + self._fresh_s
@@ -157,7 +168,7 @@ class Source:
         if not is_wanted and not valid_for and not key:
             self._withheld += 1
             return None
-        return await self._client.publish(reading, ack=ack, valid_for=valid_for, key=key)
+        return self._client._offer_of(reading, ack, valid_for, key)
 
     async def move(self, attributes: Mapping[str, Any] | None = None, /, **named: Any) -> None:
         """Change some announced attributes, such as the grid cell of a moving sensor: `move(lat=(40.41, 40.42))`.
@@ -237,10 +248,11 @@ class Source:
         filter = Filter.from_tree(described(attributes))
         optional = [name for name, value in attributes.items() if is_varying(value)]
         self._attributes = attributes
-        self._fixed = {name: attributes[name] for name in attributes if name not in optional}
-        self._announcement = Announcement(filter.normal_form, optional, is_open=self._frame.others)
+        fixed = {name: attributes[name] for name in attributes if name not in optional}
+        announcement = Announcement(filter.normal_form, optional, is_open=self._frame.others)
         self._frame = msgspec.structs.replace(self._frame, filter=filter.text, optional=optional)
         self._state.advertise(self._frame)
+        self._announced = announcement, fixed  # last, so that no thread applies the former interest to it
 
     async def _refusal(self) -> KittiwakeError | None:
         """Wait for the broker's reply to the announcement, and return the error if the broker refused it."""
@@ -266,7 +278,12 @@ class Source:
                 LOG.warning("%s: source %s: %s", self._channel.protocol.client_id, self._frame.filter, reply.warning)
 
     def _check_open(self) -> None:
-        self._channel.check_open()
+        self._raise_if_closed()
+        self._channel.check_loop()
+
+    def _raise_if_closed(self) -> None:
+        if not self._channel.is_open:
+            raise self._channel.closed_error()
         if self.closed:
             raise RefusedError("the source is closed", code="closed")
 

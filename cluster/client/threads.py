@@ -78,15 +78,19 @@ class CallbackThread:
                 traceback.print_exc()  # as `logging` does, because the function may be a log handler
 
 
+def is_greenlet() -> bool:
+    """Return whether the calling thread is really a greenlet, as under gevent, and so runs only while others wait."""
+    greenlet = sys.modules.get("greenlet")
+    return greenlet is not None and greenlet.getcurrent().parent is not None
+
+
 def isolate_greenlet() -> None:
-    """If the calling thread is really a greenlet, as under gevent, hide its event loop from the other greenlets.
+    """Hide the calling greenlet's event loop from the other greenlets.
 
     asyncio stores the running loop per system thread. Without this, a second loop could not start, and libraries such
     as Django would take all of the application's code for asynchronous.
     """
-    greenlet = sys.modules.get("greenlet")
-    if greenlet is None or greenlet.getcurrent().parent is None:
-        return
+    greenlet = sys.modules["greenlet"]
     root = greenlet.getcurrent()
     while root.parent is not None:
         root = root.parent

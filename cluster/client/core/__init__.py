@@ -4,6 +4,7 @@ protocol       the state machine: bytes in, outcomes and bytes out
 outcomes       the events that it returns
 backoff        the delay before the next connection attempt
 publishing     sequence numbers, the publish window and retransmission
+reservation    the part of the publish window in which other threads number publications
 attributes     validation and encoding of a publication
 models         conversion from and to dataclasses, msgspec Structs and pydantic models
 tables         encoding of pandas, Polars and Arrow tables

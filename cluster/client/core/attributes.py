@@ -58,7 +58,7 @@ class _Found(msgspec.Struct, gc=False):
 
 
 class AttributePacker:
-    """Encodes publications. It is not thread-safe. `limits` may be replaced at any time."""
+    """Encodes publications. Threads may share it, and `limits` may be replaced at any time."""
 
     def __init__(self, limits: Limits | None = None, *, flatten_lists: bool = False) -> None:
         self.flatten_lists = flatten_lists

@@ -10,6 +10,9 @@ therefore holds at most one window, or one offer that is larger than the window.
 acknowledgement are also admitted without a connection, up to `offline_buffer`. After a lost connection, sent
 publications are retransmitted under the same numbers and the broker drops duplicates.
 
+Other threads can number such offers themselves, in a reservation (`reservation.py`). While one is open, no offer waits
+and nothing else is numbered.
+
 Consecutive offers with the same acknowledgement level and validity are merged into a chunk, which becomes one Publish
 frame. A chunk is split if the credit or the frame size limit requires it.
 """
@@ -18,6 +21,7 @@ import struct
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from cluster.client.core.reservation import Reservation
 from cluster.errors import CodecError
 from cluster.wire.codec import encode_frame
 from cluster.wire.frames import ACKNOWLEDGE_NONE, Acknowledged, Original, Publish
@@ -161,10 +165,14 @@ class Publishing:
         self._sent: deque[_Chunk] = deque()  # sent, but not acknowledged
         self._unsettled: deque[Offer] = deque()
         """The publish calls (offers) that have sequence numbers and await an acknowledgement, in sequence order."""
+        self.reservation: Reservation[Offer] | None = None
+        """The open reservation, whose offers have the sequence numbers from `next_sequence` on."""
 
     @property
     def unacknowledged(self) -> int:
-        return self.next_sequence - 1 - self.acknowledged
+        """The number of publications that have a sequence number and no acknowledgement. Any thread may read it."""
+        acknowledged, reservation = self.acknowledged, self.reservation
+        return (self.next_sequence - 1 if reservation is None else reservation.last_sequence) - acknowledged
 
     @property
     def unawaited(self) -> int:
@@ -185,11 +193,26 @@ class Publishing:
 
     def offer(self, offer: Offer) -> bool:
         """Return True if the offer is admitted at once. Otherwise it waits for space in the window."""
+        if self.reservation is not None:
+            self.close_reservation()
         if not self._offers and self._fits_window(offer):
             self._admit(offer)
             return True
         self._offers.append(offer)
         return False
+
+    def renew_reservation(self) -> None:
+        """Admit the reserved offers, and reserve the rest of the window unless another offer is waiting for it."""
+        self.close_reservation()
+        if not self._offers:
+            self.reservation = Reservation(self.next_sequence, *self._free_space())
+
+    def close_reservation(self) -> None:
+        """Admit the offers that other threads have numbered."""
+        if self.reservation is not None:
+            for offer in self.reservation.close():
+                self._admit(offer)
+            self.reservation = None
 
     def withdraw(self, offer: Offer) -> list[Offer]:
         """Cancel a publish call that is still waiting for space in the publish window.
@@ -213,6 +236,7 @@ class Publishing:
 
     def disconnected(self) -> None:
         """Requeue the in-flight publications for retransmission under the same sequence numbers."""
+        self.close_reservation()
         self._connected = False
         self._unsent.extendleft(reversed(self._sent))
         self._sent.clear()
@@ -296,18 +320,20 @@ class Publishing:
 
     # Helpers
 
-    def _fits_window(self, offer: Offer) -> bool:
-        if not self._connected:
-            return (
-                offer.acknowledge == ACKNOWLEDGE_NONE
-                and self.unacknowledged + len(offer.packed) <= self.offline_buffer
-                and self._admitted_bytes + offer.size <= OFFLINE_BYTES_MAX
-            )
+    def _free_space(self) -> tuple[int, int]:
+        """Return how many more publications and bytes the window, or else the offline buffer, can hold."""
         unacknowledged = self.next_sequence - 1 - self.acknowledged
+        if self._connected:
+            return self.window - unacknowledged, self.window_bytes - self._admitted_bytes
+        return self.offline_buffer - unacknowledged, OFFLINE_BYTES_MAX - self._admitted_bytes
+
+    def _fits_window(self, offer: Offer) -> bool:
+        count, size = self._free_space()
+        has_space = len(offer.packed) <= count and offer.size <= size
+        if not self._connected:
+            return has_space and offer.acknowledge == ACKNOWLEDGE_NONE
         # An offer larger than the whole window is admitted alone, and sent in parts.
-        return unacknowledged == 0 or (
-            unacknowledged + len(offer.packed) <= self.window and self._admitted_bytes + offer.size <= self.window_bytes
-        )
+        return has_space or self.unacknowledged == 0
 
     def _admit(self, offer: Offer) -> None:
         offer.first_sequence = sequence = self.next_sequence

@@ -3,5 +3,6 @@
 options    validates the arguments of `subscribe(group=...)`
 partition  one connection to the durable session of one partition
 member     renews the lease, opens and releases partitions, and merges their notifications
+preview    lets a blocking reader take the next notifications without a thread switch
 stream     the subscription that the application reads
 """

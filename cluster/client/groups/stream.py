@@ -1,6 +1,7 @@
 """The subscription that `subscribe(group=...)` returns."""
 
 import weakref
+from collections.abc import Sequence
 from typing import NoReturn, Self, cast
 
 from cluster.client.abandonment import weakly
@@ -41,7 +42,7 @@ class MemberSubscription(Subscription):
 
     @property
     def pending(self) -> int:
-        return sum(len(one.queue) for one in list(self._member.readers.values()))
+        return self._member.pending
 
     async def __anext__(self) -> Notification:
         if taken := await self._take_out(1):
@@ -64,6 +65,15 @@ class MemberSubscription(Subscription):
             self._member.open_reads -= 1
         self._begin_turn()
         return taken
+
+    def _preview(self, limit: int) -> None:
+        self._member.preview(limit)
+
+    def _claim(self) -> Notification | None:
+        return self._member.claim()
+
+    def _hand_next(self, notifications: Sequence[Notification]) -> None:
+        self._member.record_read(notifications[0])
 
     def _hand(self, notifications: object) -> None:
         """Do nothing, because `Member.take` has recorded them."""

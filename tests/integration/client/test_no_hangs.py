@@ -254,6 +254,42 @@ client = connect_sync(URL, wait=False, offline_buffer=12, password=lambda: async
 client.publish_many([{"n": n} for n in range(12)], ack="none")
 del client
 """,
+    "single publications, also in a late exit handler": """
+import atexit
+
+def publish(numbers):
+    for n in numbers:
+        client.publish({"n": n}, ack="none")
+
+atexit.register(publish, range(8, 12))
+from cluster import connect_sync
+
+client = connect_sync(URL)
+publish(range(8))
+""",
+    "a forked child that does not close": """
+import multiprocessing
+from cluster import connect_sync
+
+def work():
+    global client
+    client = connect_sync(URL)
+    for n in range(12):
+        client.publish({"n": n}, ack="none")
+
+multiprocessing.get_context("fork").Process(target=work).start()
+""",
+    "gevent without a yield": """
+from gevent import monkey
+monkey.patch_all()
+import os
+from cluster import connect_sync
+
+client = connect_sync(URL)
+for n in range(12):
+    client.publish({"n": n}, ack="none")
+os._exit(0)
+""",
     "no close": """
 from cluster import connect_sync
 

@@ -13,12 +13,22 @@ class Program:
     """A blocking program. It stands in for `LoopThread`: the event loop runs while the program waits for a call."""
 
     stopped = False
+    is_independent = True
 
     def __init__(self, loop, local):
         self.loop, self.local = loop, local
 
     def submit(self, coroutine):
         return self.loop.create_task(coroutine)
+
+    def post(self, function):
+        self.loop.call_soon(function)
+
+    def call(self, function):
+        async def called():
+            function()
+
+        self.run(called())
 
     def run(self, awaitable, timeout_s=None):
         async def bounded():

@@ -205,7 +205,8 @@ with connect_sync(sys.argv[1]) as client:
     subscription = client.subscribe("n > 0")
     if os.fork() == 0:
         signal.alarm(60)
-        for call in (lambda: client.publish({"n": 1}), lambda: client.publish_many([{"n": 1}]), subscription.get):
+        posts = lambda: client.publish({"n": 1}, ack="none")
+        for call in (lambda: client.publish({"n": 1}), posts, lambda: client.publish_many([{}]), subscription.get):
             try:
                 call()
             except ConnectionLostError as error:
@@ -221,7 +222,7 @@ with connect_sync(sys.argv[1]) as client:
 def test_a_forked_process_gets_an_error_and_leaves_the_parent_connected():
     with serving() as server:
         done = subprocess.run([sys.executable, "-c", FORKS, server.url], capture_output=True, text=True, check=True)
-        assert done.stdout.split() == ["forked"] * 3
+        assert done.stdout.split() == ["forked"] * 4
         assert [attributes for _, attributes in server.broker.link.publications()] == [{"n": 2}]
 
 
