@@ -54,7 +54,7 @@ from bench.devices.clients import (
 )
 from bench.devices.load import devices, subscribers
 from bench.devices.measuring import BrokerResults, at_rate
-from bench.devices.table import BROKERS, SCENARIO_NAMES, run_table
+from bench.devices.table import BROKERS, SCENARIOS, run_table
 
 OTHERS: dict[str, type[DeviceClient]] = {"mosquitto": MosquittoClient, "nats": NatsClient, "activemq": ActiveMqClient}
 GOAL_MS = 20
@@ -160,7 +160,7 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--split", type=int, default=0, metavar="N", help="also send N readings in each message")
     parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="also measure another checkout's broker")
     parser.add_argument(
-        "--table", nargs="*", choices=SCENARIO_NAMES, help="run these fixed scenarios instead (default: all of them)"
+        "--table", nargs="*", choices=SCENARIOS, help="run these fixed scenarios instead (default: all of them)"
     )
     parser.add_argument("--brokers", nargs="+", choices=BROKERS, help="with --table, only these (default: all)")
     parser.add_argument("--rounds", type=int, default=1, help="with --table, how often the brokers take turns")

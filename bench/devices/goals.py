@@ -24,7 +24,7 @@ GOALS = [
     Goal("persistent-prefixes", P50, "rabbitmq", 2),
     Goal("persistent-prefixes", CPU, "rabbitmq", 0.8),
 ]
-GUARDED = CPU, P50, P99, ("memory_mb",), ("ready_s",)
+GUARDED = CPU, P50, P99
 NO_WORSE = 1.05
 """The limit, relative to the baseline, of each GUARDED measurement."""
 

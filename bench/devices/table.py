@@ -6,8 +6,8 @@ With several rounds, the brokers of a scenario run side by side with their clien
 `rabbitmq` has quorum queues, which sync a message to disk before its PUBACK, as Kittiwake does.
 
 A steady load is measured for `--seconds`, after a warm-up of at least half that time. RabbitMQ gets a second of
-unmeasured load before each round. A round of `fleet` lasts at least 6 s, so that it includes sealing the output. A
-round of `idle` is one start, and a round of `retained` one run. The output has these columns:
+unmeasured load before each round. A round of `fleet` lasts at least 6 s, so that it includes sealing the output.
+The output has these columns:
 
 * layers: CPU time per delivery of the processes that host slices, including all their threads
 * all processes: the same plus the launcher, the coordinator, Ray's processes, the web server and the sinks
@@ -23,22 +23,19 @@ import argparse
 import asyncio
 import contextlib
 import json
-import statistics
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench.common import rabbitmq
 from bench.common.brokers import SAVING_MOSQUITTO, THIS_CHECKOUT, RunningBroker, command_of, other_broker, own_broker
 from bench.common.environment import environment
 from bench.common.printing import table_head, table_line
-from bench.common.process import process_tree
 from bench.common.workers import Workers
-from bench.devices import fleet, retained
+from bench.devices import fleet
 from bench.devices.clients import (
     DeviceClient,
     KittiwakeClient,
@@ -53,7 +50,6 @@ from bench.devices.goals import OWN, Results, goal_rows, ratio, ratio_rows
 from bench.devices.load import devices, subscribers
 from bench.devices.measuring import BrokerResults, at_rate, one_at_a_time
 from bench.devices.rounds import combine
-from bench.edge import footprint
 
 BROKERS = ("mosquitto", "mosquitto-saving", "rabbitmq", "baseline", *OWN)
 
@@ -87,17 +83,10 @@ SCENARIOS = {
     "filters": DeviceScenario("1,000 content filters, 2,000 a second", KittiwakeClient, 5000, 2000, filters=1000),
     "fleet": DeviceScenario("logins, a condition, a sink and the output, 1,000 a second", LoginClient, 1000, 1000),
 }
-RETAINED = "retained"
-IDLE = "idle"
-IDLE_S = 8.0
 LEAD_IN_S = 1.0
 """The unmeasured load before each of RabbitMQ's rounds, whose Erlang processes may hibernate while they are idle."""
-RUNS = 3
-"""How often a single round repeats the measurement of `idle` or `retained`."""
-RETAINED_TITLE = "subscribing to 2,000 of 24,000 retained topics"
-SCENARIO_NAMES = [*SCENARIOS, RETAINED, IDLE]
 ERRORS = "missing", "wrong"
-RANGES = "cpu_us.all", "delay_ms.p50", "delay_ms.p99", "memory_mb", "ready_s"
+RANGES = "cpu_us.all", "delay_ms.p50", "delay_ms.p99"
 """The measurements whose ranges are printed."""
 COLUMNS = (
     *("scenario", "broker", "layers, µs", "times Mosquitto", "all processes, µs", "times Mosquitto"),
@@ -170,11 +159,7 @@ async def run_scenario(
 def _takes_part(broker: str, name: str) -> bool:
     if broker in ("mosquitto-saving", "rabbitmq"):
         return name.startswith("persistent")
-    return broker != "mosquitto" or name not in ("fleet", IDLE)
-
-
-def _command(broker: str, options: argparse.Namespace) -> tuple[str, Path]:
-    return "edge" if broker == "edge" else "up", options.baseline if broker == "baseline" else THIS_CHECKOUT
+    return broker != "mosquitto" or name != "fleet"
 
 
 def _start(
@@ -184,7 +169,8 @@ def _start(
         return other_broker("mosquitto", directory, SAVING_MOSQUITTO if broker == "mosquitto-saving" else "")
     if broker == "rabbitmq":
         return rabbitmq.rabbitmq_broker(directory)
-    command, checkout = _command(broker, options)
+    command = "edge" if broker == "edge" else "up"
+    checkout = options.baseline if broker == "baseline" else THIS_CHECKOUT
     return own_broker(command, directory, options.gather_ms, checkout, **sections)
 
 
@@ -202,13 +188,7 @@ async def _measure(name: str, brokers: list[str], options: argparse.Namespace) -
 
 @contextlib.asynccontextmanager
 async def _contender(name: str, broker: str, options: argparse.Namespace, directory: str) -> AsyncIterator[Contender]:
-    runs = RUNS if options.rounds == 1 else 1
-    if name == IDLE:
-        yield Contender(partial(_measure_idle, *_command(broker, options), runs))
-    elif name == RETAINED:
-        async with _start(broker, options, directory) as running:
-            yield Contender(partial(_measure_retained, running, runs))
-    elif name == "fleet":
+    if name == "fleet":
         async with _fleet(broker, options, directory) as contender:
             yield contender
     else:
@@ -246,29 +226,6 @@ async def _fleet(broker: str, options: argparse.Namespace, directory: str) -> As
     additions |= {"alarms_posted": len(posted), "checks": checks}
 
 
-async def _measure_idle(command: str, checkout: Path, runs: int) -> BrokerResults:
-    """Return the median time until ready of several starts, and the idle memory after the last."""
-    starts = [await footprint.measure(command, idle_s, checkout=checkout) for idle_s in [0] * (runs - 1) + [IDLE_S]]
-    results = starts[-1] | {"ready_s": statistics.median(one["ready_s"] for one in starts)}
-    return {key: round(value, 3) for key, value in results.items()} | {"missing": 0, "wrong": 0}
-
-
-async def _measure_retained(broker: RunningBroker, runs: int) -> BrokerResults:
-    """Measure the CPU time per topic for one SUBSCRIBE to many retained topics."""
-    options = argparse.Namespace(retained=24_000, subscriptions=2000, devices=0, runs=runs)
-    found = await retained.measure_broker([broker.port], broker.pids, options, process_tree(broker.root_pid))
-    pids = (await broker.slices()).pids if broker.slices else broker.pids
-    used_ms = {"broker": found["one_packet"]["cpu_ms"], "all": found["one_packet"]["all_cpu_ms"]}
-    return {
-        "cpu_us": {key: round(1e3 * value / options.subscriptions, 1) for key, value in used_ms.items()},
-        "delay_ms": {},
-        "batch": None,
-        "missing": 0,  # a missing message raises TimeoutError
-        "wrong": sum(one["wrong"] for one in found.values()),
-        "split": len(pids) > len(broker.pids),
-    }
-
-
 def table_row(title: str, broker: str, results: BrokerResults) -> str:
     """Format one broker's results as a Markdown table row with the columns COLUMNS."""
     cpu = [results[column].get(key) for key in ("broker", "all") for column in ("cpu_us", "times_mosquitto")]
@@ -278,15 +235,9 @@ def table_row(title: str, broker: str, results: BrokerResults) -> str:
 
 
 def _print_tables(results: Results, ratios: list[dict[str, Any]]) -> None:
-    if loaded := {name: found for name, found in results.items() if name != IDLE}:
-        print(table_head(COLUMNS, 2))
-        for name, found in loaded.items():
-            title = RETAINED_TITLE if name == RETAINED else SCENARIOS[name].title
-            print(*(table_row(title, *one) for one in found.items()), sep="\n")
-    if IDLE in results:
-        columns = "ready_s", "memory_mb", "idle_cpu", "processes"
-        rows = (table_line([broker, *map(found.get, columns)]) for broker, found in results[IDLE].items())
-        print("", table_head([IDLE, *columns], 1), *rows, sep="\n")
+    print(table_head(COLUMNS, 2))
+    for name, found in results.items():
+        print(*(table_row(SCENARIOS[name].title, *one) for one in found.items()), sep="\n")
     if ranges := [
         [name, broker, *("{} to {}".format(*own["ranges"][key]) if key in own["ranges"] else None for key in RANGES)]
         for name, found in results.items()
@@ -304,7 +255,7 @@ def run_table(options: argparse.Namespace) -> int:
     brokers = options.brokers or [one for one in BROKERS if one != "baseline" or options.baseline]
     if command_of("mosquitto") is None and any(one.startswith("mosquitto") for one in brokers):
         raise SystemExit("bench.devices: --table compares with mosquitto, which is not installed")
-    names = options.table or SCENARIO_NAMES
+    names = options.table or list(SCENARIOS)
     if "rabbitmq" in brokers and any(_takes_part("rabbitmq", name) for name in names) and not rabbitmq.is_installed():
         note = f"bench.devices: rabbitmq is not installed; `{rabbitmq.INSTALL}` installs it"
         if options.brokers:
@@ -319,7 +270,7 @@ def run_table(options: argparse.Namespace) -> int:
             found |= asyncio.run(_measure(name, group, options))
             for broker in group:
                 print(name, broker, json.dumps(found[broker]), file=sys.stderr)
-        for broker, own in found.items() if name != IDLE else ():
+        for broker, own in found.items():
             own["times_mosquitto"] = {
                 key: ratio(found, broker, "mosquitto", ("cpu_us", key)) for key in ("broker", "all")
             }

@@ -4,7 +4,7 @@ from importlib import import_module
 
 from bench.common.machine_lock import run_alone
 
-COMMANDS = ("footprint", "drain", "bytes", "day")
+COMMANDS = ("drain", "bytes", "day")
 
 if __name__ == "__main__":
     if not sys.argv[1:] or sys.argv[1] not in COMMANDS:

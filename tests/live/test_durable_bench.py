@@ -1,8 +1,6 @@
 """The durable benchmark counts each kind of error, and runs against every broker."""
 
 import json
-import subprocess
-import sys
 
 import pytest
 
@@ -27,12 +25,3 @@ def test_every_case_delivers_everything(capsys):
     results = json.loads(capsys.readouterr().out)
     assert all(results[case]["stream"]["per_second"] > 0 for case in CASES)
     assert results.keys() >= {"postgres_to_sqlite", "tls_to_plain"}
-
-
-@pytest.mark.slow
-@pytest.mark.live
-def test_the_worker_group_and_its_peer_deliver_everything():
-    needs_programs("nats-server")
-    program = "from bench.groups import main; main(['--readings', '2000', '--runs', '1', '--json'])"
-    output = subprocess.run([sys.executable, "-c", program], stdout=subprocess.PIPE, check=True).stdout
-    assert json.loads(output)["wrong_runs"] == 0

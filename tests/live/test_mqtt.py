@@ -78,14 +78,6 @@ def test_aiomqtt(ports: list[int]) -> None:
 
 
 @pytest.mark.slow
-def test_the_benchmark_of_retained_topics() -> None:
-    small = ["--retained", "200", "--subscriptions", "40", "--devices", "10", "--runs", "1", "--connection-points", "2"]
-    results = json.loads(printed([sys.executable, "-m", "bench.devices.retained", *small, "--json"]))["kittiwake"]
-    assert [one["wrong"] for one in results.values()] == [0] * 5
-    assert all(one["cpu_ms"] > 0 for one in results.values())
-
-
-@pytest.mark.slow
 def test_the_benchmark_of_split_messages() -> None:
     small = ["--edge", "--split", "10", "--clients", "5", "--rates", "205", "--seconds", "1", "--json", "--beside"]
     split = json.loads(printed([sys.executable, "-m", "bench.devices", *small]))["split"]

@@ -1,17 +1,20 @@
 """Locates what tests need outside the repository: programs, third-party suites and real readings."""
 
 import os
+import shutil
+import sys
 from pathlib import Path
 
 import pytest
 
-from bench.common import node_red
 from bench.common.servers import find_program
 
 SHARED = Path(__file__).parents[3] / "shared"
 MADRID_2017 = SHARED / "data" / "madrid-air-2017"
 KUBERAY_CRD = os.environ.get("KITTIWAKE_KUBERAY_CRD")
-PREFIX, NODE = node_red.PREFIX, node_red.NODE
+PREFIX = Path(sys.prefix, "node")
+"""Where `.ci/node-clients` installs its packages."""
+NODE = shutil.which("node", path=Path(sys.prefix, "bin")) or "node"  # see .ci/toolchain
 
 
 def needs_folder(folder: Path, content: str) -> pytest.MarkDecorator:

@@ -115,7 +115,7 @@ def test_ratios_cover_each_peer_that_ran():
         "rabbitmq": {"cpu_us": {"all": 700}, "delay_ms": {"p50": 4, "p99": 20}},
         "kittiwake": {"cpu_us": {"all": 350}, "delay_ms": {"p50": 12, "p99": 30}},
     }
-    rows = ratio_rows({"persistent": found, "idle": {"kittiwake": {"memory_mb": 1}, "baseline": {"memory_mb": 1}}})
+    rows = ratio_rows({"persistent": found, "fleet": {"kittiwake": found["kittiwake"]}})
     assert [list(row.values()) for row in rows] == [["persistent", "kittiwake", "rabbitmq", 0.5, 3, 1.5]]
 
 

@@ -1,12 +1,11 @@
 """Benchmarks at their small sizes, with CPU clocks that do not advance during a short measurement."""
 
 import itertools
-import json
 import time
 
 import pytest
 
-from bench import computed, mqtt_codec
+from bench import computed
 from bench.common.process import CPU_TICK_S, cpu_s_per_call
 from bench.papers.measuring import cpu_us
 from bench.sweep.devices import Devices
@@ -45,11 +44,6 @@ def test_a_round_lasts_until_publications_and_cpu_time_have_both_risen():
     assert not has_advanced([first, [0.2, 5, 200, 1.0]])
     assert not has_advanced([first, [0.2, 5, 100, 1.01]])
     assert has_advanced([first, [0.2, 5, 200, 1.01]])
-
-
-def test_the_codecs_have_a_ratio(coarse_clocks, capsys):
-    mqtt_codec.main(["--packets", "20", "--chunk", "10", "--repeats", "1", "--json"])
-    assert json.loads(capsys.readouterr().out)["read_ratio"] > 0
 
 
 def test_computed_values_have_a_relative_speed(coarse_clocks):

@@ -8,7 +8,6 @@ import sys
 import pytest
 
 from bench.common.brokers import command_process
-from bench.edge import footprint
 from cluster import connect
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation
@@ -70,9 +69,3 @@ async def test_a_site_keeps_its_data_and_outbox_from_start_to_start(
         readings = await app.subscribe("exists n")
         async with command_process("edge", str(site), **keys | {"upstream": city.url}):
             assert [(await anext(readings)).attributes["n"] for _ in commands] == list(range(len(commands)))
-
-
-@pytest.mark.slow
-def test_the_footprint_benchmark_runs(capsys):
-    assert footprint.main(["--alone", "--runs", "1", "--idle", "0.1"]) == 0
-    assert "edge memory_mb" in capsys.readouterr().out
