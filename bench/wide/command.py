@@ -27,7 +27,7 @@ from bench.common.brokers import THIS_CHECKOUT, inside, is_checkout, kittiwake_o
 from bench.common.environment import environment
 from bench.wide.case import Case
 from bench.wide.counters import counting_syncs
-from bench.wide.report import BASELINE, OWN, Rounds, print_tables, summary
+from bench.wide.report import BASELINE, OWN, Result, Rounds, print_tables, summary
 from bench.wide.runner import Reply, Request
 from bench.wide.table import CASES
 
@@ -124,7 +124,7 @@ def main(arguments: list[str] | None = None) -> int:
     allow_open_files()
     checkouts = {OWN: THIS_CHECKOUT} | ({BASELINE: options.baseline.resolve()} if options.baseline else {})
     about = {"seed": options.seed, "rounds": options.rounds, "scale": options.scale, **environment()}
-    results = {}
+    results: dict[str, Result] = {}
     with tempfile.TemporaryDirectory(prefix="kittiwake-wide-") as directory, counting_syncs(Path(directory)) as syncs:
         Path(directory, "bench").symlink_to(THIS_CHECKOUT / "bench")
         for group in groups(cases):

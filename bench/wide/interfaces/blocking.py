@@ -70,7 +70,8 @@ async def unacknowledged(trial: Trial) -> None:
 
 async def acknowledge(trial: Trial) -> None:
     """A durable session reads its backlog, and acknowledges each notification."""
-    sent, found = readings(trial.rng, trial.count(10_000)), []
+    sent = readings(trial.rng, trial.count(10_000))
+    found: list[Notification] = []
     options = await durable_backlog(trial, sent)
 
     def read() -> None:

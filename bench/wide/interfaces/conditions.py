@@ -10,7 +10,7 @@ from bench.wide.case import Trial, expect
 from bench.wide.inputs import Reading, readings
 from bench.wide.interfaces.sdk import client_of, take, unique_name
 from bench.wide.mqtt_client import DEVICES, Fleet, messages_of
-from cluster.client import Notification, Subscription
+from cluster.client import Subscription
 from cluster.client.zones import in_zone
 
 COUNT = 8_000
@@ -120,10 +120,10 @@ async def top(trial: Trial, subscribers: int = 1, *, shared: bool = False) -> No
     assigned = fleet.assigned(messages_of(sent))
 
     async def follow(subscription: Subscription) -> None:
-        results: dict[object, Notification] = {}
-        while sorted(one.attributes["no2"] for one in results.values())[-10:] != highest:
-            result = await anext(subscription)
-            results[result.attributes["n"]] = result
+        values: dict[int, float] = {}
+        while sorted(values.values())[-10:] != highest:
+            ranked = (await anext(subscription)).attributes
+            values[ranked["n"]] = ranked["no2"]
 
     async with trial.measuring(len(sent)):
         await asyncio.gather(fleet.send(assigned), *map(follow, subscriptions))

@@ -36,10 +36,10 @@ async def everything(trial: Trial) -> None:
 
 
 async def through_rule(trial: Trial) -> None:
-    """A rule reads all stored readings, and passes each station's first."""
+    """A rule reads all stored readings, and raises an alarm at each station's first."""
     client, stored = await client_of(trial), trial.server.stored
     async with trial.measuring(len(stored)):
-        rule = f"{ALL} then at_most 1 within 1d per station"
+        rule = f"{ALL} then when n >= 0 per station"
         found = [one async for one in await client.subscribe(rule, since="1h", before="now", partial=True)]
     expect("readings", [one.attributes["n"] for one in found], range(len({one["station"] for one in stored})))
 
