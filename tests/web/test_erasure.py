@@ -19,7 +19,7 @@ from cluster.users.document import Role
 from cluster.users.permission import Permission
 from tests.support.output.erasing import erase
 from tests.support.output.rows import expire
-from tests.support.web.history import ACCEPTED_US, config_of, public_history, reading, values, write
+from tests.support.web.history import ACCEPTED_US, config_of, merge_journal, public_history, reading, values, write
 
 
 @pytest.mark.parametrize(("name", "keys"), [("Retiro", ("station",)), ("acme, Retiro", ("customer", "station"))])
@@ -90,7 +90,7 @@ async def test_no_copy_of_a_shared_station_remains(tmp_path, names):
             await history.catch_up()
     (path,) = (tmp_path / "history").glob("*.sqlite")
     with contextlib.closing(sqlite3.connect(path)) as database:
-        for table in ("series", "reading", "hour", "timeline", "report", "owner"):
+        for table in ("series", "reading", "hour", "timeline", "report", "owner", "new_reading", "new_report"):
             assert database.execute(f"select * from {table}").fetchall() == [], table
 
 
@@ -110,8 +110,11 @@ async def test_a_history_of_0_26_keeps_everything_and_gets_a_format_that_0_26_re
     with sensors_history(tmp_path, keys=None) as history:
         before = await everything(history)
     (path,) = (tmp_path / "history").glob("*.sqlite")
+    merge_journal(tmp_path)
     with contextlib.closing(sqlite3.connect(path)) as database:
-        database.executescript("drop table owner; drop table owner_key; pragma user_version = 2")
+        for table in ("owner", "owner_key", "batch", "new_reading", "new_report"):
+            database.execute(f"drop table {table}")
+        database.execute("pragma user_version = 2")
     expire(tmp_path / "output", 0, 4)
     with sensors_history(tmp_path) as history:
         assert await history.track("Retiro", 60) == before[-1]  # before the migration

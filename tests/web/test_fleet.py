@@ -21,7 +21,7 @@ from cluster.readings.limits import limits_from
 from tests.support.manual import blocks
 from tests.support.manual import page as manual_page
 from tests.support.web.browser import accessibility_findings, opened
-from tests.support.web.history import config_of, public_history, reading, write
+from tests.support.web.history import config_of, merge_journal, public_history, reading, write
 from tests.web import trucks
 from tests.web.city_support import FITS, city
 from tests.web.fleet_site import fleet_of, json_when, truck
@@ -147,9 +147,10 @@ def test_changes_and_crossings_do_not_depend_on_the_order_of_arrival(tmp_path):
 def test_repeated_states_and_positions_expire_and_a_roles_past_hides_earlier_ones(tmp_path):
     index.prepare(path := tmp_path / "index", ["door"])
     way = Timeline("position", "", "a")
-    with index.transaction(path, writes=True) as found:
-        for day in range(1, 11):
+    for day in range(1, 11):
+        with index.transaction(path, writes=True) as found:
             found.timelines.add({DOOR: {day * DAY_MS: day > 2}, way: {day * DAY_MS: (day, 0)}}, 2 * DAY_MS)
+    with index.transaction(path) as found:
         assert [one.time_ms / DAY_MS for one in found.timelines.newest(DOOR, 99)] == [1, 3, 9, 10]
         assert len(found.timelines.newest(way, 99)) == 2
     with index.transaction(path, after_ms=9 * DAY_MS) as found:
@@ -161,8 +162,9 @@ async def test_a_history_of_the_previous_format_is_readable_and_gains_tracks(tmp
     write(tmp_path, [reading(1, 7), reading(2, 8, lat=41)])
     with contextlib.closing(public_history(config_of(tmp_path), ["no2"])) as history:
         await history.catch_up()
+    merge_journal(tmp_path)
     with contextlib.closing(sqlite3.connect(next(tmp_path.glob("history/*.sqlite")))) as database:
-        database.executescript("drop table timeline; drop table report; pragma user_version = 1")
+        database.executescript("drop table timeline; drop table report; drop table batch; pragma user_version = 1")
     with contextlib.closing(public_history(config_of(tmp_path), ["no2"])) as history:
         assert [one.value for one in (await history.past("no2", 60))["Retiro"].readings.measurements] == [7, 8]
         await history.catch_up()

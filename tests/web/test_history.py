@@ -206,7 +206,7 @@ asyncio.run(public_history(config_from({"data_directory": folder, "output": {"pa
 @pytest.mark.slow
 async def test_sigkill_while_it_fills_loses_and_duplicates_nothing(tmp_path, history):
     write(tmp_path, [reading(n * 600, n) for n in range(1, 601)])
-    for statement, after, saved in (("into reading", 100, 70), ("into hour", 30, 210), ("into upto", 1, 280)):
+    for statement, after, saved in (("into main.reading", 100, 70), ("into main.hour", 30, 210), ("into upto", 1, 280)):
         command = [sys.executable, "-c", KILLED_WHILE_FILLING, tmp_path, statement, str(after)]
         assert subprocess.run(command).returncode == -signal.SIGKILL
         assert (await recent(history, "no2", 0))[0].value == saved

@@ -186,7 +186,10 @@ def test_the_limit_on_the_past_also_cuts_an_hourly_mean(tmp_path):
     with index.transaction(path, writes=True) as found:
         found.add({("a", "temp"): NewReadings(values={1: 9, HOUR_MS + 1: 7, HOUR_MS + 3: 1, 3 * HOUR_MS: 2})}, 31)
     with index.transaction(path, after_ms=HOUR_MS + 2) as found:
-        assert found.hours(1, 0, 9 * HOUR_MS) == [Point(2 * HOUR_MS, 1, 1, 1), Point(3 * HOUR_MS, 2, 2, 2)]
+        assert found.hours(found.series("a", "temp"), 0, 9 * HOUR_MS) == [
+            Point(2 * HOUR_MS, 1, 1, 1),
+            Point(3 * HOUR_MS, 2, 2, 2),
+        ]
         assert [one.value for one in found.recent("temp", 9 * HOUR_MS, 10)] == [1, 2]
 
 

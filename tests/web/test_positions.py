@@ -25,6 +25,7 @@ from cluster.output.rows import Row, table_of
 from cluster.readings.reading import ReadingColumns
 from tests.support.waiting import deadline
 from tests.support.web.browser import accessibility_findings, opened
+from tests.support.web.history import merge_journal
 from tests.web.city_support import MARKERS, city, photograph
 from tests.web.console_site import console_of
 from tests.web.fleet_site import fleet_of, json_when, truck
@@ -130,6 +131,7 @@ async def test_a_history_of_the_last_release_keeps_its_tracks_and_gains_the_othe
         aiohttp.ClientSession(url) as http,
     ):
         assert await latitudes(http, "van") == [60]
+    merge_journal(tmp_path)
     with contextlib.closing(sqlite3.connect(next(tmp_path.glob("history/*.sqlite")))) as database, database:
         database.execute("update timeline set quantity = '' where quantity like 'with %'")
         database.execute("delete from report where timeline in (select id from timeline where quantity != '')")
@@ -201,6 +203,7 @@ def test_lost_fixes_that_an_earlier_release_has_stored_are_no_positions(tmp_path
     index.prepare(path := tmp_path / "index.sqlite", ["speed"])
     with index.transaction(path, writes=True) as history:
         history.timelines.add({key: {1: (60, 25), 2: lost, 3: (60, 25), 4: (61, 25), 5: (-90, -180)}}, 99)
+        history.merge()
         history.database.execute("pragma user_version = 2")
     index.prepare(path, ["speed"])
     with index.transaction(path) as history:

@@ -1,6 +1,7 @@
 """Stores readings for the map's history, and reads its charts."""
 
 from actors.services.web.history.follower import RECENT_MAX, History
+from actors.services.web.history.index import transaction
 from actors.services.web.portal.quantities import Quantities
 from actors.services.web.users import KnownUsers, Visitor
 from cluster.config import config_from
@@ -31,6 +32,12 @@ def write(folder, readings, slot=0, accepted_us=ACCEPTED_US, publisher="city", p
 async def values(history, days=7, quantity="no2"):
     await history.catch_up()
     return [point.value for point in (await history.chart("Retiro", quantity, days)).points]
+
+
+def merge_journal(folder):
+    """Put all values of a history into the sorted tables, as in the releases without a journal."""
+    with transaction(next(folder.glob("history/*.sqlite")), writes=True) as index:
+        index.merge()
 
 
 def public_history(config, quantities):

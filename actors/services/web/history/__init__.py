@@ -1,6 +1,8 @@
 """Each station's past readings, for the page's charts: an SQLite index built from the log of matched publications.
 
     index      the SQLite file: readings, hourly aggregates, and the read position in the output
+    journal    holds new values in the order of their arrival, so that the sorted tables are rarely written
+    keeper     keeps the file open between transactions
     timelines  the tables of states, positions and groups
     tracks     selects the positions that a visitor sees under today's settings
     devices    tracks, changes of states, and readings that crossed a limit

@@ -6,6 +6,7 @@ reads the output again from the time of the erasure, which brings back the devic
 
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping
+from itertools import repeat
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -44,6 +45,14 @@ def apply_erasures(database: sqlite3.Connection, output: Log, delete: Callable[[
     database.execute("create table if not exists erasure (name text primary key)")
     database.executemany("insert into erasure values (?)", zip(requests))
     return True
+
+
+def overwrite_free_pages(database: sqlite3.Connection) -> None:
+    """Fill the unused pages with zeros. They hold former journals, which may have values of an erased device."""
+    (pages,), (page_bytes,) = (database.execute(f"pragma {one}").fetchone() for one in ("freelist_count", "page_size"))
+    database.execute("create table filler (zeros blob)")
+    database.executemany("insert into filler values (zeroblob(?))", repeat((16 * page_bytes,), pages // 16 + 1))
+    database.execute("drop table filler")
 
 
 def _rewound(output: Log, positions: Mapping[int, OutputPosition], after_us: int) -> Iterator[tuple[int, int]]:

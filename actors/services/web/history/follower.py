@@ -33,7 +33,7 @@ from actors.services.web.history.devices import (
     past_of,
     track_of,
 )
-from actors.services.web.history.erasing import apply_erasures, delete_stations, unapplied
+from actors.services.web.history.erasing import apply_erasures, delete_stations, overwrite_free_pages, unapplied
 from actors.services.web.history.index import (
     DAY_MS,
     HISTORY_FOLDER,
@@ -43,6 +43,7 @@ from actors.services.web.history.index import (
     prepare,
     transaction,
 )
+from actors.services.web.history.keeper import Keeper
 from actors.services.web.history.names import StoredNames
 from actors.services.web.history.owners import Owners
 from actors.services.web.history.parts import STATION_CHARACTERS, part_name
@@ -132,6 +133,9 @@ class _Additions:
         needless = owners.record(self.owners)
         readings = {key: new for key, new in self.readings.items() if key[0] not in needless}
         reports = {key: values for key, values in self.reports.items() if key.station not in needless}
+        size = sum(len(new.values) for new in readings.values()) + sum(map(len, reports.values()))
+        if not index.journal.has_capacity(size):
+            index.merge()
         for key, values in reports.items():
             for rival in rivals(key):
                 index.timelines.remove(rival, values)
@@ -334,16 +338,19 @@ class History:
 
     async def follow(self) -> None:
         """Keep the index up to date until cancelled."""
-        while True:
-            self._poll_wanted.clear()
-            awaited, self._next_poll = self._next_poll, None
-            has_succeeded = await self.update()
-            if awaited is not None:
-                awaited.set_result(has_succeeded)
-            await asyncio.sleep(REST_S)
-            is_idle = time.monotonic() - self._added_s >= IDLE_AFTER_S
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._poll_wanted.wait(), POLL_S * (IDLE_POLLS if is_idle else 1))
+        with contextlib.closing(Keeper()) as keeper:
+            while True:
+                self._poll_wanted.clear()
+                awaited, self._next_poll = self._next_poll, None
+                has_succeeded = await self.update()
+                if self._prepared is not None:
+                    keeper.keep(self._prepared[0])
+                if awaited is not None:
+                    awaited.set_result(has_succeeded)
+                await asyncio.sleep(REST_S)
+                is_idle = time.monotonic() - self._added_s >= IDLE_AFTER_S
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(self._poll_wanted.wait(), POLL_S * (IDLE_POLLS if is_idle else 1))
 
     async def becomes_current(self, wait_limit_s: float) -> bool:
         """Have `follow` index what the output has now, and return whether it has done so in time."""
@@ -395,7 +402,8 @@ class History:
         def erase() -> None:
             with transaction(path, writes=True) as index:
                 delete = partial(delete_stations, index, self._columns.station, permission, self._indexer.namesakes)
-                apply_erasures(index.database, output, delete)
+                if apply_erasures(index.database, output, delete):
+                    overwrite_free_pages(index.database)
 
         if (wanted := (path, output.erasures.digest)) != self._applied and output.erasures.requests:
             await asyncio.to_thread(erase)
@@ -424,7 +432,7 @@ class History:
         await self._prepare(path, permission)
         await self._erase(output, path, permission)
         self._notice_erasures(output)
-        # Each opening of the index writes SQLite's shared-memory file, so a poll without news leaves it closed.
+        # Most polls find no news, and need not open the index.
         stamp, positions = self._positions
         if stamp != (stamp := (path, stamp_of(path))) or _unread(output, positions):
             positions = await asyncio.to_thread(_run, path, HistoryIndex.positions)

@@ -3,25 +3,32 @@
 Adding is idempotent: a reading replaces any with the same station, quantity and time, and its hour is aggregated again.
 The read position in the output is saved in the same transaction. Neither a crash nor a second replay of the same file
 loses or duplicates readings.
+
+New values wait in the journal (`journal.py`). Looking up the id of a series merges its values, so the methods that take
+an id see all of them. A merge names the schema `main`, because views may shadow the tables (`_hide_before`).
 """
 
 import contextlib
 import json
 import sqlite3
-from collections.abc import Collection, Iterator, Mapping
+import threading
+import weakref
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from actors.services.web.history import timelines
+from actors.services.web.history import journal, timelines
+from actors.services.web.history.journal import RUN_ROWS, Journal, Row
 from actors.services.web.history.parts import new_id
 from cluster.errors import newer_format
+from cluster.helpers.files import exists
 from cluster.readings.reading import Reading
 
 HISTORY_FOLDER = "history"
 FORMAT: Final = 3
-"""The file format version (SQLite's user_version). Earlier formats lack what `owners.py` and `names.py` store."""
+"""The file format version (SQLite's user_version). Earlier formats lack the journal, the owners and the names."""
 TIMELINES_FORMAT: Final = 2
 """The first format with the tables of `timelines`."""
 LOST_FIXES_FORMAT: Final = 2
@@ -30,6 +37,12 @@ HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 SERIES_MAX = 200_000
 """Maximum number of (station, quantity) pairs. Readings of further pairs are skipped."""
+CACHE_PAGES: Final = 8_192
+"""The most pages that a transaction holds in memory. Beyond them, even a query writes what it has merged to the log."""
+
+_locks: weakref.WeakValueDictionary[Path, threading.Lock] = weakref.WeakValueDictionary()
+"""Threads wait here for a file's write lock, because SQLite would poll for it, and give up after a few seconds."""
+_finding_lock = threading.Lock()
 
 _SCHEMA: Final = f"""
 pragma journal_mode = wal;
@@ -48,17 +61,20 @@ create index if not exists namesakes on namesake (station);
 create table if not exists naming (keys text, mixed_until_us int);
 create table if not exists mixed (station text primary key, is_set_aside int);
 {timelines.SCHEMA}
+{journal.SCHEMA}
 pragma user_version = {FORMAT};
 commit;
 """
 
 # If an hour's raw readings have expired, a few late readings must not overwrite its aggregate.
 _SUM_UP_HOUR: Final = f"""
-insert into hour select ?1, ?2, count(*), min(value), total(value), max(value)
-from reading where series = ?1 and time > ?2 - {HOUR_MS} and time <= ?2
+insert into main.hour select ?1, ?2, count(*), min(value), total(value), max(value)
+from main.reading where series = ?1 and time > ?2 - {HOUR_MS} and time <= ?2
 on conflict (series, time) do update set n = excluded.n, low = excluded.low, sum = excluded.sum, high = excluded.high
 where excluded.n >= hour.n
 """
+
+_SET_PLACE: Final = "update series set lat = ?, lon = ? where id = ?"
 
 # These add the series ?1 to the series ?2.
 _COPY_SERIES: Final = (
@@ -110,10 +126,10 @@ def prepare(path: Path, quantities: Collection[str]) -> None:
     If a quantity is new or the file had no timelines, the read positions are reset, so that the log is indexed again.
     """
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with contextlib.closing(sqlite3.connect(path)) as database, database:
+    with _lock_of(path), contextlib.closing(_create(path)) as database, database:
         found = _check_format(database, path)
         if found == LOST_FIXES_FORMAT:
-            timelines.Timelines(database).delete_lost_fixes()
+            timelines.delete_lost_fixes(database)
         if found < TIMELINES_FORMAT and database.execute("pragma table_info(upto)").fetchall():
             database.execute("delete from upto")
         database.executescript(_SCHEMA)
@@ -123,18 +139,46 @@ def prepare(path: Path, quantities: Collection[str]) -> None:
         database.executemany("insert into quantity values (?)", zip(quantities))
 
 
+def _create(path: Path) -> sqlite3.Connection:
+    for suffix in () if exists(path) else ("-wal", "-shm"):  # a `Keeper` may still have those of a former file open
+        Path(f"{path}{suffix}").unlink(missing_ok=True)
+    return sqlite3.connect(path)
+
+
+def connect(path: Path, timeout_s: float = 5.0) -> sqlite3.Connection:
+    """Open an index file that exists. Raises sqlite3.Error."""
+    return sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", timeout=timeout_s, uri=True)
+
+
 @contextlib.contextmanager
 def transaction(path: Path, *, writes: bool = False, after_ms: int | None = None) -> Iterator[HistoryIndex]:
     """Open a prepared index file for one transaction. With `after_ms`, it has no earlier data. Raises sqlite3.Error."""
-    with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", uri=True)) as database, database:
+    with contextlib.ExitStack() as stack:
+        database = stack.enter_context(contextlib.closing(connect(path)))
         database.execute("pragma synchronous = normal")
-        database.execute("begin immediate" if writes else "begin")
+        database.execute(f"pragma cache_size = {CACHE_PAGES}")
+        if not writes:
+            database.execute("pragma temp_store = memory")
+        database.execute("begin")
+        if writes or journal.has_values(database):
+            database.rollback()
+            stack.enter_context(_lock_of(path))
+            database.execute("begin immediate")
+        stack.callback(database.rollback)  # undoes what a query has merged, or a failed change
         if _check_format(database, path) < TIMELINES_FORMAT:  # not yet upgraded by `prepare`
             for table in timelines.SCHEMA.split(";")[:2]:  # empty stand-ins for its two tables, without the index
                 database.execute(table.replace("create table", "create temp table"))
         if after_ms is not None:
             _hide_before(database, after_ms)
-        yield HistoryIndex(database, after_ms)
+        yield HistoryIndex(database, Journal(database, is_committed=writes), after_ms)
+        if writes:
+            database.commit()
+            database.execute("pragma main.wal_checkpoint(truncate)")  # the log must not keep what has been erased
+
+
+def _lock_of(path: Path) -> threading.Lock:
+    with _finding_lock:
+        return _locks.setdefault(path, threading.Lock())
 
 
 def _hide_before(database: sqlite3.Connection, after_ms: int) -> None:
@@ -159,8 +203,9 @@ def _check_format(database: sqlite3.Connection, path: Path) -> int:
 class HistoryIndex:
     """Queries and updates on an open index. A time range excludes `after_ms` and includes `until_ms`."""
 
-    def __init__(self, database: sqlite3.Connection, after_ms: int | None = None) -> None:
-        self.timelines = timelines.Timelines(database)
+    def __init__(self, database: sqlite3.Connection, journal: Journal, after_ms: int | None = None) -> None:
+        self.timelines = timelines.Timelines(database, journal)
+        self.journal = journal
         self.database = database
         self._after_ms = after_ms
         self._execute = database.execute
@@ -192,27 +237,58 @@ class HistoryIndex:
         Raw readings more than `raw_days` older than the added ones in their series are deleted. The wall clock is not
         used, because a replay of an earlier year would then expire immediately.
         """
-        left_out = 0
+        left_out, keep_ms = 0, raw_days * DAY_MS
+        journalled: dict[int, list[Row]] = {}
         for (station, quantity), new in readings.items():
-            series = self.series(station, quantity) or self._new_series(station, quantity)
+            series = self.series_id(station, quantity) or self._new_series(station, quantity)
             if series is None:
                 left_out += len(new.values)
-                continue
-            if None not in new.place:
-                self._execute("update series set lat = ?, lon = ? where id = ?", (*new.place, series))
-            self._execute_many("replace into reading values (?, ?, ?)", [(series, *one) for one in new.values.items()])
-            hours = sorted(set(map(hour_end, new.values)))
-            self._execute_many(_SUM_UP_HOUR, [(series, hour) for hour in hours])
-            self._execute(
-                "delete from reading where series = ? and time <= ?", (series, float(hours[-1] - raw_days * DAY_MS))
-            )
+            elif self.journal.accepts(len(new.values)):
+                journalled[series] = [(*one, *new.place) for one in new.values.items()]
+                if None not in new.place:  # for `located_series`
+                    self._execute(f"{_SET_PLACE} and lat is null", (*new.place, series))
+            else:
+                self.merge_series([series])
+                if None not in new.place:
+                    self._execute(_SET_PLACE, (*new.place, series))
+                rows = [(series, *one) for one in new.values.items()]
+                self._execute_many("replace into main.reading values (?, ?, ?)", rows)
+                self._sum_up_and_expire(series, new.values, keep_ms)
+        self.journal.append("new_reading", journalled, keep_ms)
         return left_out
+
+    def merge(self) -> None:
+        """Merge the whole journal. Later additions in this transaction bypass it."""
+        self.journal.close()
+        self.merge_series(self.journal.owners("new_reading"))
+        self.timelines.merge()
+        self.journal.clear()
+
+    def merge_series(self, ids: Iterable[int]) -> None:
+        """Move the readings of some series from the journal to the sorted tables."""
+        for series in ids:
+            for run in self.journal.take("new_reading", [series]):
+                rows = run._asdict()
+                self._execute(
+                    f"replace into main.reading select owner, time, value from {RUN_ROWS} order by rowid", rows
+                )
+                last_place = f"select lat, lon from {RUN_ROWS} and lat is not null order by rowid desc limit 1"
+                if place := self._execute(last_place, rows).fetchone():
+                    self._execute(_SET_PLACE, (*place, series))
+                self._sum_up_and_expire(series, run.times_ms, run.keep_ms)
+
+    def _sum_up_and_expire(self, series: int, added_ms: Iterable[int], keep_ms: int) -> None:
+        hours = sorted(set(map(hour_end, added_ms)))
+        self._execute_many(_SUM_UP_HOUR, [(series, hour) for hour in hours])
+        self._execute("delete from main.reading where series = ? and time <= ?", (series, float(hours[-1] - keep_ms)))
 
     def delete(self, stations: Collection[str]) -> bool:
         """Delete all that is stored of some stations, and return whether there was anything."""
         chosen, names = "where station in (select value from json_each(?))", (json.dumps(list(stations)),)
         for table, owner in (("reading", "series"), ("hour", "series"), ("report", "timeline")):
             self._execute(f"delete from {table} where {owner} in (select id from {owner} {chosen})", names)
+        for table, owner in (("new_reading", "series"), ("new_report", "timeline")):
+            self._execute(f"delete from {table} where owner in (select id from {owner} {chosen})", names)
         return sum(self._execute(f"delete from {one} {chosen}", names).rowcount for one in ("series", "timeline")) > 0
 
     def copy(self, source: str, target: str) -> None:
@@ -239,10 +315,17 @@ class HistoryIndex:
         return series
 
     def series(self, station: str, quantity: str) -> int | None:
+        """Return the id of a series, for reading it."""
+        if (series := self.series_id(station, quantity)) is not None:
+            self.merge_series([series])
+        return series
+
+    def series_id(self, station: str, quantity: str) -> int | None:
+        """Like `series`, but leave its new readings in the journal."""
         return self._integer("select id from series where station = ? and quantity = ?", station, quantity)
 
     def located_series(self, station: str) -> dict[str, int]:
-        """Return the series of a station in which any reading has had a position, by quantity."""
+        """Return the series of a station in which any reading has had a position, by quantity; see `series_id`."""
         marks = ",".join("?" * len(self._quantities))
         statement = f"select quantity, id from series where quantity in ({marks}) and station = ? and lat is not null"
         return dict(self._execute(statement, (*self._quantities, station)).fetchall())
@@ -292,7 +375,9 @@ class HistoryIndex:
         reading.
         """
         found = []
-        stations = self._execute("select id, station, lat, lon from series where quantity = ? and id > 0", (quantity,))
+        chosen = "from series where quantity = ? and id > 0"
+        self.merge_series([series for (series,) in self._execute(f"select id {chosen}", (quantity,))])
+        stations = self._execute(f"select id, station, lat, lon {chosen}", (quantity,))
         for series, station, latitude, longitude in stations.fetchall():
             # The series' place has no time, so it may be older than the visitor may see.
             place = (latitude, longitude) if self._after_ms is None else (None, None)

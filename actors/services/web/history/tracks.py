@@ -69,7 +69,7 @@ class Tracks:
 
     def is_known(self, station: str) -> bool:
         """Return whether a station has sent an offered quantity."""
-        has_number = any(self._index.series(station, one) for one in self._offer.quantities)
+        has_number = any(self._index.series_id(station, one) for one in self._offer.quantities)
         return has_number or any(one in self._offer.states for one in self._state_timelines(station))
 
     def visible(self, station: str) -> list[Selection]:
@@ -93,6 +93,7 @@ class Tracks:
         other_series, other_states = set(all_series.values()) - series, set(all_states.values()) - states
         if not other_series and not other_states:
             return ""
+        self._index.merge_series(all_series.values())
         return f"{_has_value(series, states)} and not {_has_value(other_series, other_states)}"
 
     def _state_timelines(self, station: str) -> dict[str, int]:
