@@ -53,6 +53,7 @@ class Query:
 
     Attributes:
         ids: The only ids that can match, or None if other ids can match too.
+        types: The only types that can match, or None if other types can match too.
     """
 
     def __init__(
@@ -73,6 +74,8 @@ class Query:
         for one in selectors or [Selector(id_pattern=".*")]:
             self._add(one)
         self.ids = None if self._by_pattern else self._by_id.keys()
+        is_typed = bool(selectors) and all(one.type is not None for one in selectors)
+        self.types = {one.type for one in selectors if one.type is not None} if is_typed else None
         self._statements = [
             statement
             for name, text in (("q", expression.q), ("mq", expression.mq))

@@ -8,6 +8,7 @@ from actors.services.web.console.publications import SeenPublication
 from cluster.client import connect
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.language import parse
+from cluster.ngsi.query import Query
 from cluster.output.rows import Row, table_of
 from cluster.output.subscribed import subscribed_rows
 from tests.support.web.ngsi import eventually, ngsi_api, scenario
@@ -46,6 +47,21 @@ async def test_an_entity_is_created_changed_and_deleted(api, hook, broker):
     assert await api.ok("GET /v2/types") == [{"type": "Room", "attrs": {"h": {"types": ["Number"]}}, "count": 1}]
     await api.ok("DELETE /v2/entities/R1")
     assert (await api("GET /v2/entities/R1")).status == 404
+
+
+@scenario
+async def test_a_query_by_type_tests_no_entity_of_another_type(api, hook, broker):
+    for number, type in enumerate(["Room", "Car", "Bin", "Car", "Room", "Bin", "Room"]):
+        await api.ok("POST /v2/entities?options=keyValues", {"id": f"E{number}", "type": type, "t": number})
+    await api.ok("DELETE /v2/entities/E4")
+    await api.ok("PATCH /v2/entities/E0/attrs?options=keyValues", {"t": 9})
+    tested, matches = [], Query.matches
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Query, "matches", lambda query, one: (tested.append(one.type), matches(query, one))[1])
+        assert await ids(api, "type=Room,Car,Bus&q=t>1") == ["E0", "E3", "E6"]
+        assert tested == ["Room", "Car", "Car", "Room"]
+    mixed = await api.ok("POST /v2/op/query", {"entities": [{"idPattern": ".*", "type": "Bin"}, {"id": "E1"}]})
+    assert [one["id"] for one in mixed] == ["E1", "E2", "E5"]
 
 
 @scenario

@@ -6,8 +6,9 @@ only acknowledged changes.
 """
 
 import asyncio
+import heapq
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -55,6 +56,7 @@ class Entities:
         self._payloads = topic_reader(subscriptions.config)
         self._services: dict[str, dict[str, Entity]] = {}
         """The entities of each service by key, oldest first."""
+        self._by_type: dict[tuple[str, str], dict[str, Entity]] = {}  # by service and type, then by key, oldest first
         self._by_id: dict[tuple[str, str], dict[str, Entity]] = {}  # by service and id, then by key
         self._expiring: dict[str, Entity] = {}  # the entities with `dateExpires`, by key
         self._locks: weakref.WeakValueDictionary[tuple[str, str], asyncio.Lock] = weakref.WeakValueDictionary()
@@ -62,7 +64,7 @@ class Entities:
     async def load(self) -> None:
         changes = map(decode_change, await self._storage.load(CHANGE))
         entities = [one.entity for one in changes if one.alteration != "entityDelete"]
-        for entity in sorted(entities, key=lambda one: one.created_us):
+        for entity in sorted(entities, key=_created_us):
             self._remember(entity)
 
     def get(self, permission: Permission, target: Target) -> Entity:
@@ -74,18 +76,23 @@ class Entities:
 
     async def search(self, permission: Permission, service: str, query: Query, most: int | None = None) -> list[Entity]:
         """Return the entities that match and that the user may read, oldest first. Stops after `most` entities."""
-        if query.ids is None:
-            candidates: Sequence[Entity] = list(self._services.get(service, {}).values())
-        else:
-            named = (one for id in query.ids for one in self._by_id.get((service, id), {}).values())
-            candidates = sorted(named, key=lambda one: one.created_us)
         matches: list[Entity] = []
-        async for entity in in_turns(candidates):
+        async for entity in in_turns(self._searched(service, query)):
             if len(matches) == most:
                 break
             if may_read(permission, entity) and query.matches(entity):
                 matches.append(entity)
         return matches
+
+    def _searched(self, service: str, query: Query) -> Iterable[Entity]:
+        """Return the entities that may match, oldest first. Later changes do not affect the result."""
+        if query.ids is not None:
+            named = (one for id in query.ids for one in self._by_id.get((service, id), {}).values())
+            return sorted(named, key=_created_us)
+        if query.types is not None:
+            typed = [list(self._by_type.get((service, type), {}).values()) for type in sorted(query.types)]
+            return heapq.merge(*typed, key=_created_us)
+        return list(self._services.get(service, {}).values())
 
     async def change(
         self,
@@ -166,6 +173,7 @@ class Entities:
     def _remember(self, entity: Entity) -> None:
         key = entity.key
         self._services.setdefault(entity.service, {})[key] = entity
+        self._by_type.setdefault((entity.service, entity.type), {})[key] = entity
         self._by_id.setdefault((entity.service, entity.id), {})[key] = entity
         if EXPIRES in entity.attributes:
             self._expiring[key] = entity
@@ -173,13 +181,20 @@ class Entities:
             self._expiring.pop(key, None)
 
     def _discard(self, entity: Entity) -> None:
-        key, id = entity.key, (entity.service, entity.id)
-        self._expiring.pop(key, None)
-        del self._services[entity.service][key], self._by_id[id][key]
-        if not self._by_id[id]:
-            del self._by_id[id]
-        if not self._services[entity.service]:
-            del self._services[entity.service]
+        self._expiring.pop(entity.key, None)
+        _remove(self._services, entity.service, entity)
+        _remove(self._by_type, (entity.service, entity.type), entity)
+        _remove(self._by_id, (entity.service, entity.id), entity)
+
+
+def _remove[K](groups: dict[K, dict[str, Entity]], group: K, entity: Entity) -> None:
+    del groups[group][entity.key]
+    if not groups[group]:
+        del groups[group]
+
+
+def _created_us(entity: Entity) -> int:
+    return entity.created_us
 
 
 def _only(entities: list[Entity], target: Target) -> Entity | None:
