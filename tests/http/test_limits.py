@@ -122,10 +122,10 @@ async def test_waiting_requests_count_for_the_user_whatever_the_login(monkeypatc
 
     def caller(user, password):
         request, permission = SimpleNamespace(password=password), SimpleNamespace(user=user)
-        return SimpleNamespace(request=request, permission=permission, client_options=lambda _: {})
+        return SimpleNamespace(request=request, permission=permission, guest=None, client_options=lambda _: {})
 
     monkeypatch.setattr(clients, "REQUESTS_MAX", 1)
-    pool = clients.PublishingClients(lambda: asyncio.sleep(0))
+    pool = clients.SharedClients(lambda: asyncio.sleep(0))
     async with pool.client_of(caller("ana", "one token")), pool.client_of(caller("bob", "")):
         with pytest.raises(clients.HttpError, match="of this user are waiting"):
             await pool.client_of(caller("ana", "another")).__aenter__()

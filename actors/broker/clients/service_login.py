@@ -5,15 +5,17 @@ import contextlib
 import random
 import socket
 import ssl
+import time
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from actors.broker.clients.admin_client import read_status, run_file_of
+from actors.broker.clients.admin_client import is_stopped, read_status, run_file_of
 from actors.broker.listener.der import blocks_in, hosts_of
 from actors.broker.startup.addresses import member_addresses
-from actors.broker.startup.run_files import read_run_file
+from actors.broker.startup.run_files import RUN_FILE, read_run_file
 from actors.broker.storage.shared_store import cached_document
 from actors.broker.storage.stored_users import WEB_SECRET, users_reader
 from cluster.client import Client, Connector, connect
@@ -22,7 +24,7 @@ from cluster.client.credentials import Password
 from cluster.client.tls import TlsError, refused
 from cluster.config import Config, TlsFiles
 from cluster.errors import ConfigError, KittiwakeError
-from cluster.helpers.files import exists
+from cluster.helpers.files import Stamp, exists, stamp_of
 from cluster.helpers.loopback import is_loopback
 from cluster.helpers.text_files import read_text
 from cluster.helpers.tls import client_context
@@ -32,7 +34,21 @@ from cluster.wire.codec import ALPN
 from cluster.wire.proxy_header import NO_ADDRESS, is_listed
 
 CONNECT_S = 5.0
+ADDRESSES_FRESH_S = 2.0
+"""How long the addresses of the connection points are used without asking the coordinator again."""
+STATUS_WAIT_S = 1.0
+"""How long a client waits for the coordinator, if it can use the last known addresses instead."""
 
+
+@dataclass(slots=True)
+class _KnownAddresses:
+    run: Stamp  # of the run file, because another run of the cluster has other ports
+    addresses: list[str]
+    asked_s: float
+
+
+_known_addresses: dict[Path, _KnownAddresses] = {}
+"""The addresses of each cluster's connection points, by data directory."""
 _known_certificates: dict[str, list[bytes]] = {}
 """The cluster's recent TLS certificates by file path, newest first. Global, because clients are short-lived."""
 
@@ -95,8 +111,8 @@ def local_client(
 ) -> Client:
     """Return a client for the cluster whose data directory is on this machine, or whose store is configured.
 
-    Each connection attempt asks the coordinator for a connection point, because their ports can change. `options`
-    are further arguments of `Client`. `check` runs before each attempt, which fails if it raises.
+    The coordinator is asked for the connection points, because their ports can change. `options` are further
+    arguments of `Client`. `check` runs before each attempt, which fails if it raises.
 
     Raises:
         KittiwakeError: The cluster is not running.
@@ -147,7 +163,16 @@ def local_connector(
     async def connector(factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
         if check is not None:
             await check()
-        host, port = parse_address(address or await _any_address(config))
+        chosen = address or random.choice(await _addresses(config))
+        try:
+            return await open_transport(chosen, factory)
+        except OSError:
+            if (known := _known_addresses.get(config.directory)) and chosen in known.addresses:
+                known.addresses.remove(chosen)
+            raise
+
+    async def open_transport(chosen: str, factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
+        host, port = parse_address(chosen)
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
         if config.client_port.tls is not None:
             return await _open_tls(config, config.client_port.tls, factory, host, port)
@@ -160,14 +185,24 @@ def local_connector(
     return connector
 
 
-async def _any_address(config: Config) -> str:
+async def _addresses(config: Config) -> list[str]:
+    """Return the addresses of the connection points. While the coordinator is away, return the last known ones."""
+    run, known = stamp_of(config.directory / RUN_FILE), _known_addresses.get(config.directory)
+    last = list(known.addresses) if known and run is not None and known.run == run else []
+    if known and last and time.monotonic() - known.asked_s < ADDRESSES_FRESH_S:
+        return last
     try:
-        addresses = member_addresses(await read_status(config), "client_address")
-    except KittiwakeError as error:
-        raise ConnectionRefusedError(str(error)) from error
+        async with asyncio.timeout(STATUS_WAIT_S if last else None):
+            addresses = member_addresses(await read_status(config), "client_address")
+    except (KittiwakeError, TimeoutError) as error:
+        # Another program may have taken the ports of a cluster that has stopped, and must not get a secret.
+        if not last or await asyncio.to_thread(is_stopped, config):
+            raise ConnectionRefusedError(str(error) or "the cluster has stopped") from error
+        addresses = last
+    _known_addresses[config.directory] = _KnownAddresses(run, list(addresses), time.monotonic())
     if not addresses:
         raise ConnectionRefusedError("no connection point is up")
-    return random.choice(addresses)
+    return addresses
 
 
 async def _open_socket(config: Config, host: str, port: int) -> socket.socket:

@@ -1,4 +1,4 @@
-"""The connections through which the HTTP API publishes for its callers.
+"""The connections through which the HTTP API publishes and searches for its callers.
 
 Requests with the same credentials share one client, so a request costs no login at the cluster, and concurrent
 requests travel in one frame.
@@ -17,12 +17,17 @@ from actors.services.web.api.forms import HttpError
 from actors.services.web.api.logins import Caller
 from cluster.client import Client
 from cluster.users.names import HTTP_PREFIX
+from cluster.wire.mqtt_state import GuestLogin
 
 IDLE_S = 60.0
 CLIENTS_MAX = 1_000
 """Maximum number of clients. Beyond it, the client that has been idle for longest is closed."""
 REQUESTS_MAX = 256
 """Maximum number of one user's requests that wait for acknowledgements, and thus of its busy clients."""
+
+
+type _Login = tuple[str, str, GuestLogin | None]
+"""A user, its password, and the role that a token or the authentication hook granted."""
 
 
 @dataclass(slots=True)
@@ -32,12 +37,12 @@ class _SharedClient:
     used_s: float = 0.0
 
 
-class PublishingClients:
+class SharedClients:
     """A pool of cluster clients, one for each login. `connect` takes the arguments of `local_client`."""
 
     def __init__(self, connect: Callable[..., Client]) -> None:
         self._connect = connect
-        self._clients: dict[tuple[str, str], _SharedClient] = {}  # least recently used first
+        self._clients: dict[_Login, _SharedClient] = {}  # least recently used first
         self._waiting: Counter[str] = Counter()  # by user, who may log in with many tokens
         self._closing = Tasks()
 
@@ -47,7 +52,7 @@ class PublishingClients:
         user = caller.permission.user
         if self._waiting[user] >= REQUESTS_MAX:
             raise HttpError(429, "too_many", f"{REQUESTS_MAX} requests of this user are waiting; nothing was published")
-        login = user, caller.request.password if user else ""
+        login = user, caller.request.password if user else "", caller.guest
         shared = self._clients.pop(login, None)
         if shared is None or shared.client.closed:
             if len(self._clients) >= CLIENTS_MAX:
@@ -81,8 +86,8 @@ class PublishingClients:
     def _close_least_used(self) -> None:
         login = next((login for login, shared in self._clients.items() if not shared.requests), None)
         if login is None:
-            raise HttpError(429, "too_many", f"{CLIENTS_MAX:,} users are publishing at once; nothing was published")
+            raise HttpError(429, "too_many", f"{CLIENTS_MAX:,} users have requests in progress; nothing was published")
         self._close(login)
 
-    def _close(self, login: tuple[str, str]) -> None:
+    def _close(self, login: _Login) -> None:
         self._closing.start(self._clients.pop(login).client.close(timeout_s=1))

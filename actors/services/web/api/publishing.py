@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
-from actors.services.web.api.clients import PublishingClients
+from actors.services.web.api.clients import SharedClients
 from actors.services.web.api.forms import (
     READINGS_MAX,
     AckParameters,
@@ -55,7 +55,7 @@ log = logging.getLogger("kittiwake")
 class Publishing:
     """The handlers of the publishing routes. Each takes the request, its caller, its parameters and its body."""
 
-    def __init__(self, config: Config, clients: PublishingClients) -> None:
+    def __init__(self, config: Config, clients: SharedClients) -> None:
         self._clients = clients
         self._reader = cache(
             lambda preset: payload_reader(_with_preset(config, preset) if preset else config, time.time)

@@ -1,8 +1,8 @@
 """The routes that subscribe: `/v1/latest`, and the server-sent events of `/v1/events`.
 
-Each request has its own client. It migrates when the cluster scales in, but does not reconnect after a failure, which
-would leave a gap that the caller cannot see. The stream ends instead, and the caller's `Last-Event-ID` resumes it from
-the stored past.
+A search uses the client that its login shares (`clients.py`). Each stream has its own client. That one migrates when
+the cluster scales in, but does not reconnect after a failure, which would leave a gap that the caller cannot see. The
+stream ends instead, and the caller's `Last-Event-ID` resumes it from the stored past.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ import re
 import secrets
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from actors.services.web.api.clients import SharedClients
 from actors.services.web.api.current import DeviceStates, device_of
 from actors.services.web.api.forms import (
     EventsParameters,
@@ -83,12 +84,17 @@ class Receiving:
     """The handlers of the subscribing routes. `connect` takes the arguments of `local_client`."""
 
     def __init__(
-        self, config: Config, logins: Logins, connect: Callable[..., Client], directories: Directories
+        self,
+        config: Config,
+        logins: Logins,
+        shared: SharedClients,
+        connect: Callable[..., Client],
+        directories: Directories,
     ) -> None:
         self._directories, self._has_output = directories, config.output.path is not None
         self._settings, self._filter_limits = config.web, config.filter_limits
         self._logins = logins
-        self._connect = connect
+        self._shared, self._connect = shared, connect
         self._open: Counter[str] = Counter()  # by the caller's address
         self._viewers = Quota(config.web.viewers)
         self._tickets: dict[str, _IssuedTicket] = {}  # oldest first
@@ -118,12 +124,11 @@ class Receiving:
             raise HttpError(400, "parameter", "partial needs since")
         await self._directories.users.gate(POLL_S)
         customers = self._directories.users.device_keys(caller.permission)[:-1]
+        search = partial(self._current, caller) if given.current else _last_matches
         try:
-            async with self._client_of(caller) as client, asyncio.timeout(LATEST_S):
-                if given.current:
-                    found = await self._current(client, caller, given, customers)
-                else:
-                    found = Readings(await _last_matches(client, given, customers))
+            with self._admitted(caller):
+                async with asyncio.timeout(LATEST_S):
+                    found = await self._search(caller, partial(search, given, customers))
         except TimeoutError:
             raise HttpError(504, "timeout", f"the search took more than {LATEST_S:g} s; narrow it") from None
         # `list_response` would take a percent sign for a placeholder.
@@ -133,8 +138,23 @@ class Receiving:
         response.headers["Cache-Control"] = "no-store"
         return response
 
+    async def _search(self, caller: Caller, search: Callable[[Client], Awaitable[Readings]]) -> Readings:
+        """Run a search on the caller's shared client, or on a new one if the shared one cannot give the answer."""
+        async with self._shared.client_of(caller) as shared:
+            if shared.connected:
+                reconnections = shared.reconnections
+                try:
+                    found = await search(shared)
+                    if shared.reconnections == reconnections:  # otherwise it may mix old and new readings
+                        return found
+                except RefusedError as error:
+                    if error.code != "too_many":  # concurrent searches count towards the limits of one client
+                        raise
+        async with self._own_client(caller) as client:
+            return await search(client)
+
     async def _current(
-        self, client: Client, caller: Caller, given: LatestParameters, customers: Sequence[str]
+        self, caller: Caller, given: LatestParameters, customers: Sequence[str], client: Client
     ) -> Readings:
         """Return the matching states. The cluster applies the role to the readings."""
         if given.per is None:
@@ -144,11 +164,12 @@ class Receiving:
             raise HttpError(400, "filter", "current tests readings; a condition's retained results are always current")
         columns = ReadingColumns(**msgspec.structs.asdict(self._settings.readings))
         states, found = DeviceStates(filter, given.per, customers, columns), []
-        async for batch in _batches(client, str(F[given.per].exists()), given):
-            async for one in in_turns(batch):
-                states.add(_reading(one))
-            if len(states.devices) > DEVICES_MAX:
-                raise HttpError(422, "limit", f"current tests at most {DEVICES_MAX:,} devices; shorten since")
+        async with contextlib.aclosing(_batches(client, str(F[given.per].exists()), given)) as batches:
+            async for batch in batches:
+                async for one in in_turns(batch):
+                    states.add(_reading(one))
+                if len(states.devices) > DEVICES_MAX:
+                    raise HttpError(422, "limit", f"current tests at most {DEVICES_MAX:,} devices; shorten since")
         if not states.devices:
             return Readings([], _no_devices(given))
         is_complete = given.since is not None or await self._add_stored(states, caller, given.per)
@@ -185,7 +206,9 @@ class Receiving:
     ) -> web.StreamResponse:
         last_id = request.headers.get("Last-Event-ID", "")
         resumed, response = _resume_time(last_id), web.StreamResponse(headers=_STREAM_HEADERS)
-        async with self._client_of(caller, given.ticket) as client:
+        async with contextlib.AsyncExitStack() as stack:
+            stack.enter_context(self._admitted(caller, given.ticket))
+            client = await stack.enter_async_context(self._own_client(caller))
             opened_s = time.time()
             text, past = split_past(given.filter)
             if past is not None and given.since is not None:
@@ -242,9 +265,12 @@ class Receiving:
             # Without a new id, a quiet stream would resume from a time beyond the role's `past`, or the retention.
             await _write(response, b"id: %.3f\n\n" % (time.time() - HEARTBEAT_S) if is_idle else b":\n\n")
 
-    @contextlib.asynccontextmanager
-    async def _client_of(self, caller: Caller, ticket_name: str = "") -> AsyncIterator[Client]:
-        """Yield a new client of the caller, within the limits for open pages. The ticket lasts while it is open."""
+    def _own_client(self, caller: Caller) -> Client:
+        return self._connect(**caller.client_options(f"{HTTP_PREFIX}{secrets.token_hex(4)}"), reconnect="migrate")
+
+    @contextlib.contextmanager
+    def _admitted(self, caller: Caller, ticket_name: str = "") -> Iterator[None]:
+        """Count a request towards the limits for open pages. Its ticket lasts for as long as the request."""
         address, user = caller.request.address, caller.permission.user
         if self._open[address] >= self._settings.viewers_per_address or not self._viewers.take(user):
             raise HttpError(429, "too_many", "too many subscriptions are open (web.viewers, web.viewers_per_address)")
@@ -252,9 +278,7 @@ class Receiving:
         self._open[address] += 1
         ticket.streams += 1
         try:
-            options = caller.client_options(f"{HTTP_PREFIX}{secrets.token_hex(4)}")
-            async with self._connect(**options, reconnect="migrate") as client:
-                yield client
+            yield
         finally:
             self._viewers.release(user)
             self._open[address] -= 1
@@ -264,27 +288,35 @@ class Receiving:
             ticket.ends_s = time.monotonic() + TICKET_S
 
 
-async def _batches(client: Client, filter: str, given: LatestParameters) -> AsyncIterator[list[Notification]]:
-    """Yield the retained readings that match, or with `since` the stored ones."""
+async def _batches(client: Client, filter: str, given: LatestParameters) -> AsyncGenerator[list[Notification]]:
+    """Yield the retained readings that match, or with `since` the stored ones. Closing it ends the subscription."""
     if given.since is None:
-        retained = await client.subscribe(filter, policy="disconnect", initial="valid", wakes=False)
-        yield await retained.caught_up()
+        stream = await client.subscribe(filter, policy="disconnect", initial="valid", wakes=False)
     else:
-        past = await client.subscribe(filter, since=given.since, before="now", partial=given.partial, wakes=False)
-        while batch := await past.take():
-            yield batch
+        stream = await client.subscribe(filter, since=given.since, before="now", partial=given.partial, wakes=False)
+    try:
+        if given.since is None:
+            retained = await stream.caught_up()
+            stream._unsubscribe()  # live readings would pile up while the caller works
+            yield retained
+        else:
+            while batch := await stream.take():
+                yield batch
+    finally:
+        stream._unsubscribe()  # unlike `close`, it does not wait for the confirmation
 
 
-async def _last_matches(client: Client, given: LatestParameters, customers: Sequence[str]) -> list[Reading]:
+async def _last_matches(given: LatestParameters, customers: Sequence[str], client: Client) -> Readings:
     """Return the readings that match, or with `per` the last accepted match of each device."""
     newest: dict[object, Notification] = {}
-    async for batch in _batches(client, given.filter, given):
-        for one in batch:
-            key = one if given.per is None else device_of(one.attributes, given.per, customers)
-            if key is not None and one.time >= newest.get(key, one).time:
-                newest[key] = one
-        _check_count(len(newest), given)
-    return [_reading(one) async for one in in_turns(newest.values())]
+    async with contextlib.aclosing(_batches(client, given.filter, given)) as batches:
+        async for batch in batches:
+            for one in batch:
+                key = one if given.per is None else device_of(one.attributes, given.per, customers)
+                if key is not None and one.time >= newest.get(key, one).time:
+                    newest[key] = one
+            _check_count(len(newest), given)
+    return Readings([_reading(one) async for one in in_turns(newest.values())])
 
 
 def _no_devices(given: LatestParameters) -> str:

@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from actors.services.web.api import forms
-from actors.services.web.api.clients import PublishingClients
+from actors.services.web.api.clients import SharedClients
 from actors.services.web.api.forms import HttpError, Problem
 from actors.services.web.api.logins import CHALLENGE, Caller, Logins
 from actors.services.web.api.openapi import EVENT_STREAM, Route, openapi_document
@@ -137,9 +137,9 @@ class _Api:
     def __init__(self, site: Site, directories: Directories) -> None:
         self._settings = site.config.web
         self._logins = Logins(site.config)
-        self._clients = PublishingClients(site.connect)
+        self._clients = SharedClients(site.connect)
         self._publishing = Publishing(site.config, self._clients)
-        self._receiving = Receiving(site.config, self._logins, site.connect, directories)
+        self._receiving = Receiving(site.config, self._logins, self._clients, site.connect, directories)
         self._bodies = Bodies()
 
     async def running(self, _: web.Application) -> AsyncIterator[None]:
