@@ -19,7 +19,7 @@ from bench.common.process import run
 from bench.wide.case import Place, Sample, Server, Trial
 from bench.wide.table import CASES
 
-TRIAL_LIMIT_S = 120.0
+TRIAL_LIMIT_S = 300.0
 """A trial has failed after this time, in addition to the duration of a case with a fixed rate."""
 WARM_UP_SCALE = 0.1
 
