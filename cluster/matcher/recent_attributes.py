@@ -18,6 +18,8 @@ PER_TICK = 8
 STEP_LEAST = 64
 """In a large batch, sample at most one in this many publications."""
 HALF = 1 << 13
+COUNTED_TOGETHER, SMALL_BYTES = 32, 4096
+"""The samples of batches up to this size are inspected together. One alone takes many times as long, in cold caches."""
 
 _decode = msgspec.msgpack.Decoder(dict[str, object]).decode
 
@@ -28,6 +30,7 @@ class RecentAttributes:
     def __init__(self) -> None:
         self._present = Seen()  # the half of the sample that is being filled
         self._former = Seen()  # the previous half
+        self._uncounted: list[bytes] = []  # sampled, and in neither half yet
         self._batches = self._since_tick = 0
         self.is_due = True
         """Whether the next batch should be sampled."""
@@ -40,7 +43,7 @@ class RecentAttributes:
         sizes = columns.unpack(columns.UINT32, lengths)
         count = len(sizes)
         self._batches += 1
-        looked_at = self._present.readings + self._former.readings
+        looked_at = self._present.readings + self._former.readings + len(self._uncounted)
         takes_all = count <= (ALL if looked_at < ALL else PER_BATCH)
         step = 1 if takes_all else max(-(-count // PER_BATCH), min(count, STEP_LEAST))
         # Vary the starting index, so that periodic patterns in the input do not bias the sample.
@@ -51,17 +54,25 @@ class RecentAttributes:
         for place in chosen:
             begin += sum(sizes[at:place])
             at = place
+            self._uncounted.append(payload[begin : begin + sizes[place]])
+        if len(self._uncounted) >= COUNTED_TOGETHER or len(payload) > SMALL_BYTES:
+            self._count()
+
+    def _count(self) -> None:
+        for publication in self._uncounted:
             try:
-                attributes = _decode(payload[begin : begin + sizes[place]])
+                attributes = _decode(publication)
                 if CONTENT in attributes:
                     take_content(attributes)
                 self._present.add(attributes)
             except msgspec.DecodeError, UnicodeDecodeError, RecursionError:  # malformed, or nested too deeply
                 continue
-        if self._present.readings >= HALF:
-            self._former, self._present = self._present, Seen()
+            if self._present.readings >= HALF:
+                self._former, self._present = self._present, Seen()
+        self._uncounted.clear()
 
     def seen(self) -> Seen:
+        self._count()
         both = Seen()
         both.join(self._present)
         both.join(self._former)

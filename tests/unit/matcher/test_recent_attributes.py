@@ -8,7 +8,15 @@ import pytest
 
 from cluster.connection_point.subscribing.filter_checker import ANSWERED_AT_ONCE
 from cluster.errors import RefusedError
-from cluster.matcher.recent_attributes import ALL, HALF, PER_BATCH, PER_TICK, RecentAttributes
+from cluster.matcher.recent_attributes import (
+    ALL,
+    COUNTED_TOGETHER,
+    HALF,
+    PER_BATCH,
+    PER_TICK,
+    SMALL_BYTES,
+    RecentAttributes,
+)
 from cluster.testing import LocalCluster
 
 
@@ -38,6 +46,18 @@ def test_after_the_first_publications_only_a_few_are_sampled_per_tick() -> None:
     assert (lately.is_due, lately.seen().readings) == (False, ALL + 1)
     lately.tick()
     assert lately.is_due
+
+
+def test_small_batches_are_decoded_together_and_a_large_one_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    decoded: list[bytes] = []
+    monkeypatch.setattr("cluster.matcher.recent_attributes._decode", lambda data: decoded.append(data) or {})
+    lately, counts = RecentAttributes(), []
+    for _ in range(COUNTED_TOGETHER):
+        sample(lately, [msgpack.packb({"n": 1})])
+        counts.append(len(decoded))
+    assert counts == [0] * (COUNTED_TOGETHER - 1) + [COUNTED_TOGETHER]
+    sample(lately, [msgpack.packb({"s": "x" * SMALL_BYTES})])
+    assert len(decoded) == COUNTED_TOGETHER + 1
 
 
 def test_old_entries_expire() -> None:
