@@ -12,7 +12,7 @@ The sockets of clients with sporadic reads are read only once per batch, where p
 
 A *turn* is one iteration of the event loop, and a *round* is the time in which one batch collects reads.
 A saturated process makes its rounds longer and larger, because their fixed cost then limits its throughput. One with
-time to spare makes them shorter.
+time to spare only pauses after each batch, in proportion to the batch's work. A read after that pause does not wait.
 
 In an overloaded process, a turn that served every socket could take seconds. So once a turn has enough work, the
 publications of busy clients wait in the backlog (`connection_point/endpoints/backlog.py`), and each batch takes only
@@ -66,8 +66,13 @@ SATURATED_FACTOR, SATURATED_MS_MAX = 3, 30
 """A saturated process multiplies the batching delay by this factor, up to this many milliseconds."""
 HELD_PUBACKS = 40
 """Up to this many PUBACKs of a subscriber wait for the round of a saturated process, unless it is `awaited`."""
+PAUSE_PER_WORK = 3
+"""A process with time to spare pauses this many times as long as a batch took, so batches take a quarter of its time.
+
+A smaller factor lowers the latency, but the additional batches cost CPU time.
+"""
 HURRIED_FACTOR = 0.5
-"""A process with time to spare multiplies it by this."""
+"""That pause is at most this fraction of the batching delay, and at least the timer's resolution of 1 ms."""
 TURN_READS = 256
 """Maximum number of socket reads processed per event loop iteration.
 
@@ -183,6 +188,7 @@ class Gathering:
         self._polled: polling.PolledSockets | None = None
         self._round_ms = 0.0
         """How long the current batch collects reads: less than `wait_ms` if polling finds too many."""
+        self._batch_us = 0  # how long the latest batch took, including the other layers of this process
 
     def take(self, read: ClientBytes, *, is_mqtt: bool = True) -> bool:
         """Hold a client's bytes back for the next batch and return True, or dispatch them now and return False."""
@@ -237,7 +243,9 @@ class Gathering:
                 return False
         self._waiting[connection] = read
         self._waiting_bytes += len(data)
-        if self._timer is None:
+        if self._timer is None and self.pace is Pace.HURRIED:  # the pause after the latest batch is over
+            self._dispatch_soon()
+        elif self._timer is None:
             self._start_round(self._longest_round_ms)
         elif not self._is_due and len(self._waiting) >= min(READS_PER_MS * self._longest_round_ms, TURN_READS):
             self._dispatch_soon()
@@ -328,7 +336,8 @@ class Gathering:
         if self._timer is not None:  # a subscriber that was read during the batch has scheduled the next one
             return
         if self.pace is Pace.HURRIED:
-            round_ms = min(round_ms, HURRIED_FACTOR * self.wait_ms)
+            pause_ms = min(PAUSE_PER_WORK * self._batch_us / 1000, HURRIED_FACTOR * self.wait_ms)
+            round_ms = min(round_ms, max(pause_ms, 1))
         self._round_ms = round_ms
         # uvloop runs timers before the callback that ends a turn, so a long round would delay that turn's commit.
         dispatch = self._dispatch_soon if self.pace is Pace.SATURATED else self._dispatch_batch
@@ -365,12 +374,15 @@ class Gathering:
             self._dispatch(ClientReads(reads))
             if self.backlog.reads and (rests := self.backlog.take_rests(time_ns() // 1000)):
                 self._dispatch(ClientReads(rests))
-            self._fit_turn(count, (perf_counter_ns() - began_ns) // 1000)
+            self._batch_us = (perf_counter_ns() - began_ns) // 1000
+            self._fit_turn(count, self._batch_us)
         self._is_behind = bool(self._waiting) and self._turn_reads < TURN_READS
         if self._waiting or (reads and self.backlog.reads and self._next_in_backlog()):
             self._dispatch_soon()
         elif self.backlog.reads:  # an event loop that does not sleep keeps the GIL from the thread that commits
             self._start_round(1)
+        elif reads and self.pace is Pace.HURRIED:
+            self._start_round(self.wait_ms)
         elif self._polled and reads:  # size the next round for a full batch at this rate, but at least 1 ms
             self._start_round(max(min(self._round_ms * scale * READS_PER_MS / count, 1) * self._longest_round_ms, 1))
         elif self._polled is not None:

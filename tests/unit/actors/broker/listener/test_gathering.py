@@ -193,14 +193,31 @@ async def test_a_saturated_process_takes_as_many_reads_as_fit_a_turn(monkeypatch
     assert max(map(len, batches)) == largest
 
 
-@pytest.mark.parametrize(("pace", "batches"), [(Pace.NORMAL, 0), (Pace.HURRIED, 1)])
+@pytest.mark.parametrize(("pace", "batches"), [(Pace.NORMAL, 0), (Pace.SAMPLING, 0), (Pace.HURRIED, 1)])
 @simulated
-async def test_a_process_with_time_to_spare_has_shorter_rounds(pace, batches):
+async def test_with_time_to_spare_a_read_after_a_pause_does_not_wait(pace, batches):
     gathering, events = await busy()
     gathering.wait_ms, gathering.pace = 8, pace
+    reads = [ClientBytes(number, b"reading", NOW_US) for number in range(2)]
+    for read in reads:
+        gathering.take(read)
+    await asyncio.sleep(0)
+    assert events == [ClientReads(reads)] * batches
+
+
+@pytest.mark.parametrize(("batch_us", "pause_ms"), [(10, 1), (700, 2.1), (5000, 4)])
+@simulated
+async def test_with_time_to_spare_the_pause_after_a_batch_follows_its_work(monkeypatch, batch_us, pause_ms):
+    gathering, events = await busy()
+    gathering.wait_ms, gathering.pace = 8, Pace.HURRIED
+    monkeypatch.setattr("actors.broker.listener.gathering.perf_counter_ns", count(step=1000 * batch_us).__next__)
     gathering.take(ClientBytes(0, b"reading", NOW_US))
-    await asyncio.sleep(0.005)
-    assert len(events) == batches
+    await asyncio.sleep(0)
+    gathering.take(second := ClientBytes(1, b"reading", NOW_US))
+    await asyncio.sleep((pause_ms - 0.1) / 1000)
+    assert len(events) == 1
+    await asyncio.sleep(0.0002)
+    assert events[1:] == [ClientReads([second])]
 
 
 class Overloaded:
