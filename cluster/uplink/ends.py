@@ -131,7 +131,7 @@ class Source(End):
 
     @abstractmethod
     def stored(self) -> None:
-        """Clear `arrivals`, and acknowledge everything delivered so far, which is on disk now."""
+        """Clear `arrivals`. Everything delivered so far is on disk, and is acknowledged by this or a later call."""
 
     @abstractmethod
     def request_retained(self) -> None:

@@ -31,6 +31,8 @@ WINDOW = 1024
 """The most readings that wait in memory to be stored."""
 SESSION_S = 30 * 86_400
 KEEP_ALIVE_US = 500_000
+CONSUMED_US = 1_000_000
+"""The least time between two acknowledgements while the window has space. Each one costs the broker a commit."""
 OVERHEAD_BYTES = 256
 """About what a broker's flow control counts for a notification, besides its payload."""
 
@@ -91,7 +93,7 @@ class SubscribingSource(ProtocolClient, Source):
         """The positions up to which this connection has delivered, and acknowledged, notifications."""
         self._window = self._window_bytes = 0  # the broker's limits for unacknowledged notifications; 0 if unknown
         self._unacknowledged = self._unacknowledged_bytes = 0  # what counts against them
-        self._kept_alive_us = 0
+        self._uptime_us = self._consumed_us = self._kept_alive_us = 0  # the last tick, acknowledgement and keep-alive
 
     @property
     def is_current(self) -> bool:
@@ -125,13 +127,15 @@ class SubscribingSource(ProtocolClient, Source):
 
     def stored(self) -> None:
         self.arrivals.clear()
-        self._unacknowledged = self._unacknowledged_bytes = 0
-        if self._received > self._consumed:
-            self._consumed = self._received
+        is_due = self.needs_stored or self._uptime_us - self._consumed_us >= CONSUMED_US
+        if is_due and self._unacknowledged:
+            self._consumed_us, self._unacknowledged, self._unacknowledged_bytes = self._uptime_us, 0, 0
+            self._consumed = max(self._consumed, self._received)
             self._write(frames.Consumed(self._consumed))
 
     def tick(self, uptime_us: int) -> None:
         super().tick(uptime_us)
+        self._uptime_us = uptime_us
         if self.is_open and self.arrivals and uptime_us - self._kept_alive_us > KEEP_ALIVE_US:
             # While the outbox takes nothing, the broker must block its publishers instead of disconnecting us as slow.
             self._kept_alive_us = uptime_us

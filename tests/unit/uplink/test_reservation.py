@@ -9,6 +9,7 @@ from cluster.uplink.machine import DEFERRAL_US
 from cluster.uplink.reservation import split_inherited
 from cluster.uplink.source import SubscribingSource
 from cluster.uplink.store import OutboxState
+from cluster.wire import frames
 from tests.sim.edge.clients import Subscriber
 from tests.support.cluster.uplink import Site
 
@@ -49,6 +50,17 @@ def test_a_deletion_joins_the_next_commit_or_follows_after_the_deferral():
     assert (site.status.sent, store.commits - before) == (3, 3)
     site.run(DEFERRAL_S, step_ms=500)
     assert (store.numbered(), store.commits - before) == ([], 4)
+
+
+def test_readings_that_wait_in_the_outbox_are_deleted_from_the_session_together():
+    site = Site()
+    site.process.cut()
+    source, written = site.process.machine.source, []
+    write = source._write
+    source._write = lambda frame: written.append(frame) or write(frame)
+    flow(site, range(20))
+    assert site.status.waiting == 20
+    assert sum(isinstance(one, frames.Consumed) for one in written) == 3  # one a second
 
 
 def test_nothing_that_was_acknowledged_is_sent_again_to_a_destination_that_would_deliver_it_twice():
