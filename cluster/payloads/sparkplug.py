@@ -12,8 +12,8 @@ rename another user's metrics. When the store is full, the user who occupies mos
 
 import re
 import struct
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable
 from functools import cache
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
@@ -62,6 +62,7 @@ _SIGNED_BITS: Final = {1: 8, 2: 16, 3: 32, 4: 64}
 _DATE_TIME: Final = 13  # the data type of a time in Unix milliseconds
 _ARRAY_CODES: Final = dict(enumerate("bhiqBHIQfd", 22))
 """The `struct` code of the elements of each numeric array type."""
+_pack_float = struct.Struct("f").pack
 
 
 class _Declared(NamedTuple):
@@ -82,6 +83,8 @@ class _Declared(NamedTuple):
         return self._replace(types=self.types | {_VERSION: version})
 
 
+_UNDECLARED: Final = _Declared({}, {}, 0)
+
 SavedBirth = tuple[str, tuple[str, ...], _Declared]
 """The stored form of a birth's declarations: the user, the edge node or device, and what it has declared."""
 
@@ -101,6 +104,13 @@ def payload_class() -> Any:
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
     return message_factory.GetMessageClass(pool.FindMessageTypeByName("Payload"))
+
+
+def _decode_error() -> type[Exception]:
+    from google.protobuf.message import DecodeError  # slow to import
+
+    error: type[Exception] = DecodeError
+    return error
 
 
 def is_sparkplug_topic(topic: str) -> bool:
@@ -171,7 +181,8 @@ class SparkplugDecoder:
 
     def declared_for(self, user: str | None, topics: Iterable[str]) -> dict[str, _Declared]:
         """Return the declarations with which a user's messages on these topics are decoded."""
-        own = {} if user is None else self._declared.get(user, {})
+        if user is None or not (own := self._declared.get(user)):
+            return {}
         return {topic: own[key] for topic in topics if (key := _device_key(topic)) in own}
 
     def declare(self, user: str, topic: str, declared: _Declared) -> None:
@@ -186,7 +197,7 @@ class SparkplugDecoder:
     def readings(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> DecodedReadings:
         """Like `decode`, but only with measured values: a command's are named `command.NAME`, and bad ones are null."""
         batch = self.decode(topic, payload, user, splits=splits, checks_quality=True)
-        if _message_type(_levels(topic)[1]) in ("NCMD", "DCMD"):
+        if "CMD" in topic and _message_type(_levels(topic)[1]) in ("NCMD", "DCMD"):
             for one in batch.readings:
                 one.values[:] = [(f"command.{name}", value) for name, value in one.values]
         return batch
@@ -206,24 +217,23 @@ class SparkplugDecoder:
         Raises:
             UndecodableError: The payload is not Sparkplug B, or is too large.
         """
-        from google.protobuf.message import DecodeError
-
         check_size(payload, PAYLOAD_BYTES)
         try:
             message = payload_class().FromString(payload)
-        except DecodeError as error:
+        except _decode_error() as error:
             raise UndecodableError("is not valid Sparkplug B") from error
         metrics: list[tuple[str, Any]] = []
         _flatten_metrics(message.metrics, "", metrics)
-        levels, key = _levels(topic)[1], _device_key(topic)
-        is_birth = _message_type(levels) in ("NBIRTH", "DBIRTH")
+        prefix, levels = _levels(topic)
+        key, message_type = _key_of(prefix, levels), _message_type(levels)
+        is_birth = message_type in ("NBIRTH", "DBIRTH")
         previous = self._pop_declared(user, key)  # `_store` puts them back as the most recently used
         declared = self._versioned(_declarations(metrics, len(topic)), previous) if is_birth else previous
         if user is not None and declared is not None:
             if self.changes is not None and declared is not previous:
                 self.changes[user, key] = declared
             self._store(user, key, declared)
-        names, types, _ = declared or _Declared({}, {}, 0)
+        names, types, _ = declared or _UNDECLARED
 
         source: Pairs = list(zip(("group", "node", "device"), key[1:], strict=False)) if len(levels) > 3 else []
         sent_ms = message.timestamp or max((metric.timestamp for _, metric in metrics), default=0)
@@ -250,9 +260,9 @@ class SparkplugDecoder:
                     left_out.append((name, "under a name that is taken or reserved"))
                 value = _value(metric, metric.datatype or types.get(name, 0))
                 named.insert(0 if name == BIRTH_NUMBER and is_birth else len(named), (name, metric, value))  # never cut
-        labels = (("message_type", _message_type(levels)),) if source else ()
-        blank = Measured([], source, labels=labels)
-        return DecodedReadings(_readings(named, blank, sent_ms, is_birth, splits), skipped, left_out=tuple(left_out))
+        labels = (("message_type", message_type),) if source else ()
+        readings = _readings(named, source, labels, sent_ms, is_birth, splits)
+        return DecodedReadings(readings, skipped, left_out=tuple(left_out))
 
     def _versioned(self, declared: _Declared, previous: _Declared | None) -> _Declared:
         """Return a birth's declarations with a new version, or `previous` if they change nothing anywhere."""
@@ -297,37 +307,49 @@ def in_parts(batch: DecodedReadings, attributes_max: int) -> DecodedReadings:
 
 def _device_key(topic: str) -> tuple[str, ...]:
     """Identify the edge node or device of a topic, by all its levels except the message type."""
-    prefix, levels = _levels(topic)
+    return _key_of(*_levels(topic))
+
+
+def _key_of(prefix: str, levels: list[str]) -> tuple[str, ...]:
     return prefix + levels[0], *levels[1:2], *levels[3:]
 
 
 def _readings(
-    named: list[tuple[str, Any, Any]], blank: Measured, sent_ms: int, is_birth: bool, splits: bool
+    named: list[tuple[str, Any, Any]],
+    source: Pairs,
+    labels: tuple[tuple[str, Any], ...],
+    sent_ms: int,
+    is_birth: bool,
+    splits: bool,
 ) -> list[Measured]:
     """Group Sparkplug metrics into readings by the time of their capture, with the current reading last.
 
-    `named` holds (name, metric, value) triples, and `blank` what all readings have in common. A value is past if it is
-    marked as historical, or if the payload has a later value for the same name.
+    `named` holds (name, metric, value) triples. All readings have the `source` and the `labels`. A value is past if it
+    is marked as historical, or if the payload has a later value for the same name.
     """
+    captured = [(name, value, metric.timestamp or sent_ms, not metric.is_historical) for name, metric, value in named]
     latest_ms: dict[str, int] = {}
-    for name, metric, _ in named:
-        if not metric.is_historical:
-            latest_ms[name] = max(latest_ms.get(name, 0), metric.timestamp or sent_ms)
+    for name, _, at_ms, is_live in captured:
+        if is_live and at_ms >= latest_ms.get(name, 0):
+            latest_ms[name] = at_ms
     # A birth states what holds when it is sent, however long ago each value last changed.
     current_ms = sent_ms if is_birth else max(latest_ms.values(), default=sent_ms)
-    readings: dict[tuple[bool, int, bool, int], Measured] = {}  # by (is_current, time, is_live, repetition)
-    repeats: Counter[tuple[str, int, bool]] = Counter()
-    for name, metric, value in named:
-        at_ms, is_live = metric.timestamp or sent_ms, not metric.is_historical
-        is_older = splits and not is_birth and at_ms < current_ms - _SIMULTANEOUS_MS
-        is_current = is_live and at_ms == latest_ms[name] and not is_older
+    earliest_current_ms = current_ms - _SIMULTANEOUS_MS if splits and not is_birth else 0
+    may_repeat = splits and len(latest_ms) < len(captured)
+    # The key is (is_current, time, is_live, repetition).
+    groups: defaultdict[tuple[bool, int, bool, int], Pairs] = defaultdict(list)
+    repeats: dict[tuple[str, int, bool], int] = {}
+    repetition = 0
+    for name, value, at_ms, is_live in captured:
+        is_current = is_live and at_ms == latest_ms[name] and at_ms >= earliest_current_ms
         at_ms = current_ms if is_current else at_ms
-        repeats[name, at_ms, is_live] += splits  # in a split message, a repeated name starts another reading
-        if (key := (is_current, at_ms, is_live, repeats[name, at_ms, is_live])) not in readings:
-            labels = (*blank.labels, ("historical", not is_live))
-            readings[key] = blank._replace(values=[], time_s=at_ms / 1000 or None, labels=labels, is_live=is_live)
-        readings[key].values.append((name, value))
-    return [readings[key] for key in sorted(readings)]
+        if may_repeat:  # in a split message, a repeated name starts another reading
+            repetition = repeats[name, at_ms, is_live] = repeats.get((name, at_ms, is_live), 0) + 1
+        groups[is_current, at_ms, is_live, repetition].append((name, value))
+    return [
+        Measured(values, source, at_ms / 1000 or None, labels=(*labels, ("historical", not is_live)), is_live=is_live)
+        for (_, at_ms, is_live, _), values in sorted(groups.items())
+    ]
 
 
 def _flatten_metrics(metrics: Any, prefix: str, found: list[tuple[str, Any]]) -> None:
@@ -419,6 +441,8 @@ def _shortest_floats(data: bytes, count: int) -> list[float]:
 
 def _shortest_float(value: float) -> float:
     """Return the decimal that a 32-bit float stands for, so that `t == 20.1` matches 20.100000381469727."""
-    candidates: Iterator[float] = (float(f"{value:.{digits}g}") for digits in (6, 7, 8))
-    exact = struct.pack("f", value)
-    return next((one for one in candidates if abs(one) < 3.4e38 and struct.pack("f", one) == exact), value)
+    exact = _pack_float(value)
+    for digits in (".6g", ".7g", ".8g"):
+        if abs(candidate := float(format(value, digits))) < 3.4e38 and _pack_float(candidate) == exact:
+            return candidate
+    return value
