@@ -8,6 +8,7 @@ value is recorded for the log and the console. See docs/reference/payloads.md.
     rules            matches topics against the configured payload rules
     presets          the built-in rules for common devices and network servers
     mapping          copies values to standard names such as `station`, `time` and `lat`, and converts numeric text
+    paths            looks up a rule's dotted paths in a message
     positions        takes `lat` and `lon` together from one source, and says why a pair is unusable
     remembered       recognises a location that a network server has only remembered
     degrees          parses latitudes and longitudes that are written as text, or as a pair in one field

@@ -7,7 +7,7 @@ MIXED then names the values in which they differ (`language/mixed.py`).
 records which names hold the same value.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import reduce
 from typing import Any, Final
@@ -18,7 +18,8 @@ from cluster.language.mixed import MIXED, MIXED_CHARACTERS, UNLISTED, is_mixed, 
 from cluster.payloads.decoded import DecodedReadings, UndecodableError, Value
 from cluster.payloads.devices import DeviceTable
 from cluster.payloads.flattening import Collector, named_values
-from cluster.payloads.mapping import child, envelope_position, envelope_times, value_at, values_at
+from cluster.payloads.mapping import envelope_position, envelope_times
+from cluster.payloads.paths import MessageValues, child, value_at
 from cluster.payloads.positions import ABSENT, COORDINATES, REMEMBERED, unread_position
 from cluster.payloads.remembered import is_remembered
 from cluster.payloads.rules import TopicMeaning
@@ -145,7 +146,7 @@ def add_envelope(collector: Collector, document: Any, content: Any, meaning: Top
 
 
 def configured_position(
-    collector: Collector, meaning: TopicMeaning, levels: Mapping[str, str], document: Any, reading: Any
+    collector: Collector, meaning: TopicMeaning, values: MessageValues
 ) -> Iterator[tuple[str, str, Value]]:
     """Yield the coordinates of the first usable pair as (name, path, value), and report an unusable one.
 
@@ -153,19 +154,22 @@ def configured_position(
     """
     if meaning.mapping is None or (sources := meaning.mapping.position) is None:
         return
-    found, content = collector.found, reduce(child, meaning.root, document) if reading is None else reading
+    found, document = collector.found, values.document
+    content = reduce(child, meaning.root, document) if values.own is None else values.own
     if type(content) is list and content:
         content = content[-1]  # the newest reading
+    if content is not document:
+        meaning.mapping.paths.add_present(values.present, content)
 
     def lookup(path: str) -> Any:
-        for value in values_at(path, levels, document, found, reading):
+        for value in values.at(path):
             if value is not None:
                 return value
         # An object is no attribute, so `found` lacks a GeoJSON point below the root.
         value = None if content is document else value_at(content, path)
         return found.get(path, ABSENT) if value is None else value
 
-    pairs = sources.pairs(lookup)
+    pairs = sources.pairs(values.present, lookup)
     pair = first = next(pairs, None)
     if pair and sources.is_stale(document, pair.paths[0], pair.values):  # the device has sent positions before
         collector.skip(*(unread_position(content) or (pair.paths[0], REMEMBERED)))

@@ -7,7 +7,7 @@ coordinates. An empty list or object counts as the shortest list, and is recorde
 
 import heapq
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import islice
 from operator import length_hint
 from typing import Any, Final
 
@@ -61,7 +61,7 @@ def named_values(elements: Iterable[Any]) -> Iterator[tuple[str, Any]]:
 
 def encoded_bytes(attributes: dict[str, Value]) -> int:
     """Return an upper bound for the encoded size of valid attributes."""
-    texts = "".join(chain(attributes, (value for value in attributes.values() if type(value) is str)))
+    texts = "".join(attributes) + "".join([value for value in attributes.values() if type(value) is str])
     return len(texts.encode()) + _VALUE_BYTES * len(attributes)
 
 
@@ -108,7 +108,7 @@ class Collector:
 
         A value is skipped if it is invalid, if its name is invalid or taken, or if the publication is full.
         """
-        found, capacity, members = self.found, self.capacity, iter(members)
+        found, capacity, string_bytes, members = self.found, self.capacity, self._string_bytes, iter(members)
         for key, value in members:
             if type(key) is not str and (key := key_name(key)) is None:
                 self.skip(prefix, "not named by a text or a number", has_names=True)
@@ -124,7 +124,13 @@ class Collector:
                 else:
                     self.queue_list(value, name + ".", depth + 1)
             elif (
-                (value - value == 0.0 if kind is float else self.is_valid(value))  # excludes NaN and the infinities
+                (
+                    # The usual values need no call. The difference excludes NaN and the infinities.
+                    (kind is str and len(value) <= string_bytes and value.isascii())
+                    or (kind is int and 0 <= value < INTEGER_END)
+                    or (kind is float and value - value == 0.0)
+                    or self.is_valid(value)
+                )
                 and name >= "\1"  # not empty; a leading null is reserved for the payload, see `wire/content.py`
                 and name not in found
                 and len(found) < capacity
@@ -258,7 +264,7 @@ class Collector:
             if not self.is_valid(found[EMPTY]):
                 del found[EMPTY]
                 self.skip(EMPTY)
-        from_lists = dict(list(found.items())[scalar_count:])
+        from_lists = dict(islice(found.items(), scalar_count, None))
         if encoded_bytes(from_lists) > space_bytes:
             for name, value in from_lists.items():
                 if (size_bytes := encoded_bytes({name: value})) <= space_bytes:

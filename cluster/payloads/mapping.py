@@ -6,6 +6,7 @@ This implements a payload rule's `attributes`, `numbers` and `timezone`. `positi
 import re
 import zoneinfo
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, Final
 
 from cluster.errors import ConfigError
@@ -14,6 +15,7 @@ from cluster.helpers.timestamps import is_unset, unambiguous_seconds_at
 from cluster.payloads.decoded import Value
 from cluster.payloads.degrees import degrees_of
 from cluster.payloads.flattening import NAME_BYTES
+from cluster.payloads.paths import MessageValues, PathSet, value_at
 from cluster.payloads.positions import COORDINATES, Pair, PositionSources
 from cluster.payloads.text import number_if_obvious, number_if_possible
 
@@ -56,6 +58,8 @@ class ValueMapping:
         self.has_local_times = timezone not in (None, "UTC")
         self.sources = sources
         self.position = position
+        # A rule that lists only one coordinate reads the other under its own name.
+        self.paths = PathSet(chain(COORDINATES if position else (), *sources.values()))
         self._converts_all = numbers is True
         self._numeric = frozenset(() if isinstance(numbers, bool) else numbers) | (_NUMERIC & sources.keys())
 
@@ -72,33 +76,23 @@ class ValueMapping:
         return number_if_obvious(value) if self._converts_all and name not in _IDENTIFIERS else value
 
     def convert_numbers(self, found: dict[str, Value]) -> None:
-        if self._converts_all or self._numeric:
-            found |= {
-                name: self.converted(name, value)
-                for name, value in found.items()
-                if type(value) is str and name != "time"
-            }
+        for name in found if self._converts_all else found.keys() & self._numeric:
+            if type(value := found[name]) is str and name != "time":
+                found[name] = self.converted(name, value)
 
-    def candidates(
-        self, name: str, levels: Mapping[str, str], document: Any, found: dict[str, Value], own: Any = None
-    ) -> Iterator[tuple[str, Any]]:
-        """Yield the path and value of each candidate for the attribute `name`, in order of preference.
-
-        Each configured path is looked up in the topic levels, then in the whole payload, then in the attributes found.
-
-        Args:
-            own: The reading, if it is one of several in the payload. Its values precede those of the payload.
-        """
-        if name == "time" and type(own) is dict:  # the time of the envelope would be the same for all readings
+    def candidates(self, name: str, values: MessageValues) -> Iterator[tuple[str, Any]]:
+        """Yield the path and value of each candidate for the attribute `name`, in order of preference."""
+        if name == "time" and type(values.own) is dict:  # the time of the envelope would be the same for all readings
             for path in (*self.sources[name], name):
-                if (time_s := _seconds(value_at(own, path), self._zone)) is not None:
+                if (time_s := _seconds(value_at(values.own, path), self._zone)) is not None:
                     yield path, time_s
-        for path in self.sources[name]:
-            for value in values_at(path, levels, document, found, own):
-                converted = None if value is None else self.converted(name, value, path)
-                if self.position and self.position.is_stale(document, path, [converted]):  # such as an altitude
+        for path in filter(values.present.__contains__, self.sources[name]):
+            for value in values.at(path):
+                if value is None or (converted := self.converted(name, value, path)) is None:
                     continue
-                if converted is not None and (name not in self._numeric or type(converted) in (int, float)):
+                if self.position and self.position.is_stale(values.document, path, [converted]):  # such as an altitude
+                    continue
+                if name not in self._numeric or type(converted) in (int, float):
                     yield path, converted
 
     def repeated_hour(self, time_s: float, written: Iterable[Any]) -> RepeatedHour | None:
@@ -109,38 +103,11 @@ class ValueMapping:
         return hour if is_local else None
 
 
-def values_at(path: str, levels: Mapping[str, str], document: Any, found: dict[str, Value], own: Any) -> list[Any]:
-    """Return what a configured path may refer to, in order of preference. See `ValueMapping.candidates`."""
-    return [levels.get(path), None if own is None else value_at(own, path), value_at(document, path), found.get(path)]
-
-
 def _seconds(value: Any, zone: zoneinfo.ZoneInfo | None) -> float | None:
     if type(value) not in (str, int, float) or (type(value) is int and abs(value) >= 2**64):
         return None
     time_s = unambiguous_seconds_at(value, zone)
     return None if time_s is None or is_unset(time_s) else time_s
-
-
-def value_at(node: Any, path: str) -> Any:
-    """Return the value at a dotted path, or None. A key may itself contain dots, as `PM2.5` does."""
-    if type(node) is list:
-        index, dot, rest = path.partition(".")
-        node = child(node, index)
-        return value_at(node, rest) if dot else node
-    if type(node) is not dict:
-        return None
-    at = -1
-    while path not in node and (at := path.find(".", at + 1)) > 0:
-        if path[:at] in node and (value := value_at(node[path[:at]], path[at + 1 :])) is not None:
-            return value
-    return node.get(path)
-
-
-def child(node: Any, key: str) -> Any:
-    """Return an object's member, or a list's element if `key` is an index. Return None if there is none."""
-    if type(node) is list:
-        return node[int(key)] if len(key) < 10 and key.isascii() and key.isdecimal() and int(key) < len(node) else None
-    return node.get(key) if type(node) is dict else None
 
 
 def envelope_times(document: dict[Any, Any]) -> Iterator[tuple[str, str, Any]]:

@@ -7,7 +7,7 @@ the pair. `geo.is_position` decides whether a pair is usable.
 
 import math
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from itertools import product, zip_longest
 from typing import Any, Final, NamedTuple
 
@@ -119,16 +119,23 @@ class PositionSources:
             return one
         return _FRACTIONAL if needs_whole and one % 1 else one / self._units
 
-    def pairs(self, lookup: Callable[[str], Any]) -> Iterator[Pair]:
-        """Yield the pair of each source that a message has. `lookup` returns the value at a path, or ABSENT."""
+    def pairs(self, present: Set[str], lookup: Callable[[str], Any]) -> Iterator[Pair]:
+        """Yield the pair of each source that a message has.
 
-        def present(name: str, paths: list[str]) -> Iterator[tuple[str, Any]]:
-            for path in paths:
+        Args:
+            present: The paths that may have a value.
+            lookup: Returns the value at such a path, or ABSENT.
+        """
+
+        def coordinates(name: str, paths: list[str]) -> Iterator[tuple[str, Any]]:
+            for path in filter(present.__contains__, paths):
                 if (value := lookup(path)) is not ABSENT:
                     yield path, self.degrees(name, path, value, needs_whole=True)
 
         for lats, lons in self._sources:
-            for lat, lon in zip_longest(present("lat", lats), present("lon", lons)):
+            if present.isdisjoint(lats) and present.isdisjoint(lons):
+                continue
+            for lat, lon in zip_longest(coordinates("lat", lats), coordinates("lon", lons)):
                 if (lat and "lat" in self.names) or (lon and "lon" in self.names):
                     lat, lon = lat or (lats[0], ABSENT), lon or (lons[0], ABSENT)
                     yield Pair((lat[0], lon[0]), (lat[1], lon[1]))
@@ -161,7 +168,7 @@ def unread_position(content: Any) -> tuple[str, str] | None:
             if type(value) in (dict, list):
                 if len(nodes) < _NODES_SEARCHED:
                     nodes.append((f"{prefix}{key}.", value))
-            elif value == "Latitude" or (type(key) is str and _is_latitude(key, node)):
+            elif value == "Latitude" or (type(key) is str and "lat" in key.lower() and _is_latitude(key, node)):
                 path = f"{prefix}{key}"[:100]
                 return path, f"{UNUSABLE}the payload rule does not read {path!a}; name `lat` and `lon` in `attributes`"
     return None

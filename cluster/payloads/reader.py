@@ -16,7 +16,6 @@ through a `Collector`. With `traces`, that also records *copies*: pairs of names
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from itertools import islice
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
@@ -57,7 +56,6 @@ from cluster.payloads.formats import (
     json_lines,
 )
 from cluster.payloads.garbage import without_collections
-from cluster.payloads.mapping import values_at
 from cluster.payloads.positions import COORDINATES
 from cluster.payloads.reading_time import TIME
 from cluster.payloads.rules import AUTO, PayloadRule, TopicMeaning, compile_rules, meaning_of
@@ -715,17 +713,19 @@ class PayloadReader:
                     collector.trace.copied_all([(f"reading.{name}", name)])
         if (mapping := meaning.mapping) is not None:
             copies: list[tuple[str, str, Value]] = []
+            values = mapping.paths.values(levels, document, found, reading)
             for name in mapping.sources:
                 if name not in COORDINATES:
-                    candidates = mapping.candidates(name, levels, document, found, reading)
-                    copies += islice(((name, *one) for one in candidates if collector.is_valid(one[1])), 1)
+                    for path, value in mapping.candidates(name, values):
+                        if collector.is_valid(value):
+                            copies.append((name, path, value))
+                            break
                 elif mapping.position and name == mapping.position.names[0]:
-                    copies += configured_position(collector, meaning, levels, document, reading)
+                    copies += configured_position(collector, meaning, values)
             for name, path, value in copies:
                 added[name] = value
                 if name == TIME and mapping.has_local_times and type(value) is float:
-                    written = values_at(path, levels, document, found, reading)
-                    collector.repeated_hour = mapping.repeated_hour(value, written)
+                    collector.repeated_hour = mapping.repeated_hour(value, values.at(path))
                 if collector.trace is not None:
                     path_below_root = path.removeprefix(".".join((*meaning.root, "")))
                     collector.trace.copied_all([(name, path), (name, path_below_root)])

@@ -29,7 +29,7 @@ from cluster.payloads.decoded import (
     check_readings,
 )
 from cluster.payloads.flattening import NAME_KEYS, NESTING, key_name, named_values
-from cluster.payloads.mapping import child
+from cluster.payloads.paths import child
 from cluster.payloads.senml import is_pack, resolve_pack
 from cluster.wire.split import PART
 

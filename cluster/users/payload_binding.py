@@ -24,7 +24,7 @@ from cluster.payloads.binary import mentions
 from cluster.payloads.decoded import DECODED_BYTES, VALUES_MAX, DecodedReadings, TooLargeError, UndecodableError
 from cluster.payloads.flattening import NAME_KEYS, SENSOR_COMMUNITY_LIST, key_name, named_values
 from cluster.payloads.formats import DECODERS, JSON_ERRORS, binary_candidates
-from cluster.payloads.mapping import child
+from cluster.payloads.paths import child
 from cluster.payloads.senml import resolve_pack
 from cluster.payloads.text import PADDING, repaired_json, to_text
 

@@ -113,8 +113,9 @@ class Account:
                 self.seen[alias] = number_if_obvious(self.seen[name])
         if (mapping := self.meaning.mapping) is not None:  # it has been applied only to the newest reading of a batch
             for at, element in self._batch_readings().items():
+                values = mapping.paths.values({}, None, element)
                 for name in mapping.sources:
-                    for _, value in mapping.candidates(name, {}, None, element):
+                    for _, value in mapping.candidates(name, values):
                         self.seen.setdefault(f"{at}.{name}", value)
 
     def readings(self) -> list[dict[str, Any]]:

@@ -39,7 +39,7 @@ from cluster.helpers.turns import in_turns
 from cluster.mqtt.publishing import retained_key
 from cluster.mqtt.topics import is_reserved, is_topic
 from cluster.payloads.flattening import flattened
-from cluster.payloads.mapping import child
+from cluster.payloads.paths import child
 from cluster.readings.key_template import key_of
 from cluster.wire.content import Content, content_attributes
 from cluster.wire.frames import OVERLOADED
