@@ -11,8 +11,8 @@ import functools
 import logging
 import re
 import sqlite3
-from collections import defaultdict
 from collections.abc import Callable, Container, Sequence
+from itertools import batched, chain
 from pathlib import Path
 
 import msgspec
@@ -96,7 +96,7 @@ CREATE TABLE IF NOT EXISTS withdrawals (
 CREATE TABLE IF NOT EXISTS births (key BLOB NOT NULL PRIMARY KEY, record BLOB NOT NULL);
 """
 
-_IN_LIST = f"IN ({', '.join('?' * ROWS_PER_STATEMENT)})"
+_FEW_ROWS = 8
 
 type PutRows = Callable[[sqlite3.Connection, Table, Sequence[Row]], None]
 
@@ -320,20 +320,20 @@ def _delete_sql(table: Table, condition: Condition) -> str:
     return f"DELETE FROM {table.name} WHERE {' AND '.join(f'{column} {operator} ?' for column, operator in condition)}"
 
 
+@functools.cache
+def _delete_many_sql(table: Table, condition: Condition, count: int) -> str:
+    rows = ", ".join([f"({', '.join('?' * len(condition))})"] * count)
+    # Without the SELECT, SQLite would scan the table.
+    return f"DELETE FROM {table.name} WHERE ({', '.join(dict(condition))}) IN (SELECT * FROM (VALUES {rows}))"
+
+
 def _delete(database: sqlite3.Connection, table: Table, condition: Condition, rows: list[Row]) -> None:
-    """Delete rows that differ only in their last column together, because each statement waits for the GIL."""
-    sql = _delete_sql(table, condition)
-    if condition[-1][1] != "=":
-        database.executemany(sql, rows)
+    """Delete the rows of many keys with each statement, because each statement waits for the GIL."""
+    if len(rows) == 1 or condition[-1][1] != "=":
+        database.executemany(_delete_sql(table, condition), rows)
         return
-    by_prefix = defaultdict(list)
-    for row in rows:
-        by_prefix[row[:-1]].append(row[-1])
-    for prefix, values in by_prefix.items():
-        for first in range(0, len(values), ROWS_PER_STATEMENT):
-            some = values[first : first + ROWS_PER_STATEMENT]
-            if len(some) == 1:
-                database.execute(sql, (*prefix, *some))
-            else:  # padded with nulls, which equal nothing, so that one prepared statement serves all counts
-                nulls = [None] * (ROWS_PER_STATEMENT - len(some))
-                database.execute(sql.removesuffix("= ?") + _IN_LIST, (*prefix, *some, *nulls))
+    for some in batched(rows, ROWS_PER_STATEMENT, strict=False):
+        # Nulls equal nothing. With them, two prepared statements serve all counts.
+        count = _FEW_ROWS if len(some) <= _FEW_ROWS else ROWS_PER_STATEMENT
+        nulls = [None] * (len(condition) * (count - len(some)))
+        database.execute(_delete_many_sql(table, condition, count), [*chain.from_iterable(some), *nulls])

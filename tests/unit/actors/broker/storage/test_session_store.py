@@ -252,3 +252,18 @@ def test_many_retained_messages_of_one_publisher_are_deleted_together(tmp_path: 
     store.write([RemoveRetained(*key) for key in keys[5 : 200 + 1]])
     assert sorted(one[:3] for one in store.read().retained) == keys[:5] + keys[200 + 1 :]
     store.close()
+
+
+@pytest.mark.parametrize(("count", "statements"), [(2, 1), (70, 2)])
+def test_the_retained_messages_of_many_publishers_are_deleted_together(
+    tmp_path: Path, count: int, statements: int
+) -> None:
+    store = opened(tmp_path)
+    rows = [SaveRetained(f"device-{at}", at, 1, 0, None, True, b"\x80", f"key-{at}", at + 1) for at in range(count + 1)]
+    store.write(rows)
+    executed: set[str] = set()  # a trigger reports its statement again
+    store._database.set_trace_callback(executed.add)
+    store.write([RemoveRetained(*row[:3]) for row in rows[1:]])
+    assert sum(sql.startswith("DELETE FROM valid ") for sql in executed) == statements
+    assert store.read().retained == rows[:1]
+    store.close()
