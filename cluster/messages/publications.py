@@ -32,7 +32,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     can_wait: bool = False
     """Whether the acknowledgement may be delayed by a tick because nobody waits for it, as with QoS 0."""
     is_single_reading: bool = False
-    """Whether this run is one unretained MQTT message with QoS 0 or 1 from a client with nothing else in flight."""
+    """Whether this run is one MQTT message with QoS 0 or 1 from a client with nothing else in flight."""
     home: int | None = None
     """The slot of the connection point that selects the exit point, or None if the publisher's name selects it.
 

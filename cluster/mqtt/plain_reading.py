@@ -23,8 +23,8 @@ MANY_PUBACKS = 8
 PUBACK_HEAD = b"\x40\2"
 """The start of a PUBACK without a reason code. Only its packet identifier follows."""
 PUBACK_BYTES = 4
-READING_HEADS = b"\x30", b"\x32"
-"""The first byte of an unretained PUBLISH with QoS 0 and with QoS 1."""
+READING_HEADS = b"\x30", b"\x32", b"\x31", b"\x33"
+"""The first byte of a PUBLISH with QoS 0 and with QoS 1, without and with the retain flag."""
 
 type PlainPublish = tuple[PublishPacket, dict[str, Value], bytes]
 """A packet, its attributes and its encoded publication."""

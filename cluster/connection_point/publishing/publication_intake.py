@@ -40,7 +40,7 @@ from cluster.connection_point.retained.in_flight import RecentValues
 from cluster.connection_point.retained.replacing import Permits
 from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.retained.uplink_marks import UplinkMarks
-from cluster.connection_point.routing.forwarder import Forwarder
+from cluster.connection_point.routing.forwarder import Forwarder, Taken
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
@@ -296,6 +296,16 @@ class PublicationIntake:
         ]
         return columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces)
 
+    def retain_readings(self, readings: list[tuple[Session, Taken, str]]) -> None:
+        """Retain accepted single readings (`single_readings.py`) under these keys, and forward them once stored."""
+        for session, taken, key in readings:
+            run, lengths, payload, _ = taken
+            frame = frames.Publish(
+                run.first_sequence, frames.ACKNOWLEDGE_NONE, lengths, payload, UNTIL_UNPUBLISHED, 0, [key]
+            )
+            self._retain(session, frame, [payload], run.time_us)
+            self.unstored.forward(session, taken)
+
     def _retain(
         self, session: Session, frame: frames.Publish, payloads: list[bytes], now_us: int, *, is_whole: bool = False
     ) -> None:
@@ -329,6 +339,7 @@ class PublicationIntake:
             is_mqtt=publications.is_mqtt or is_whole,
             older=older,
             connection=session.connection,
+            is_single_reading=run.is_single_reading,
         )
         publications.not_kept += not_kept
         publications.awaited_batch = self._awaited_batch = self._retained.last_batch
@@ -407,9 +418,10 @@ class PublicationIntake:
             if count <= 0:
                 continue  # a duplicate after a recovery
             # Acknowledgements are cumulative. Once a client has retained anything, each of them must therefore wait
-            # behind its disk writes. This method is then called again with `is_saved` set.
-            if publishing.kept_any and not is_saved:
-                self._acknowledge_when_saved(session, ((client, upto, rejected), outcome))
+            # behind its disk writes. If any is pending, this method is called again with `is_saved` set.
+            if publishing.kept_any and not is_saved and not self._settle_retained(session, upto, rejected):
+                saved = partial(self._saved, ((client, upto, rejected), outcome), self._recoveries)
+                self._retained.when(publishing.awaited_batch, publishing.awaited_claim, saved)
                 continue
             publishing.acknowledged = upto
             total += count
@@ -464,10 +476,9 @@ class PublicationIntake:
         self._counters["acknowledged"] += total
         self.outcomes.record(accepted, (matched, 0, 0))
 
-    def _acknowledge_when_saved(self, session: Session, entry: _Entry) -> None:
-        """Apply an acknowledgement once the client's retained messages up to it are on disk."""
+    def _settle_retained(self, session: Session, upto: int, rejected: list[tuple[int, str]]) -> bool:
+        """Record that a client's retained messages are delivered. Return whether all their changes are on disk."""
         state = session.publications
-        (_, upto, rejected), _ = entry
         self._retained.in_flight.delivered(state.key, upto)
         if state.is_mqtt and upto + 1 == state.next_sequence:
             state.recent_values = None  # an idle device should cost no memory for it
@@ -475,7 +486,7 @@ class PublicationIntake:
         batch = self._retained.settle(publisher, session.instance, state.acknowledged + 1, upto, failed)
         state.awaited_batch = max(state.awaited_batch, batch)
         self._awaited_batch = max(self._awaited_batch, batch)
-        self._retained.when(state.awaited_batch, state.awaited_claim, partial(self._saved, entry, self._recoveries))
+        return self._retained.has_finished(state.awaited_batch, state.awaited_claim)
 
     def _saved(self, entry: _Entry, recoveries: int) -> None:
         """Apply a deferred acknowledgement, unless a recovery has resent its publications meanwhile.

@@ -12,7 +12,8 @@ A *claim* takes a batch of publications through three states. Withdrawing a key 
                 delete lower versions. Peers reply once the deletion is on disk.
     complete    All peers have replied, and the publication can be acknowledged.
 
-A claim asks no peer if its connection is the only writer of its keys (`exclusive_keys.py`).
+A claim asks no peer if its connection is the only writer of its keys (`exclusive_keys.py`). Without peers, a device
+that replaces its own message needs no claim at all: the claim would only wait for the disk, as the publisher does.
 
 Why exactly one publication wins, and the right one:
 
@@ -46,7 +47,7 @@ from functools import partial
 import msgspec
 
 from cluster.connection_point.retained.exclusive_keys import ExclusiveKeys
-from cluster.connection_point.retained.store import EntryId, RetainedStore, id_of, precedes
+from cluster.connection_point.retained.store import EntryId, RetainedEntry, RetainedStore, id_of, precedes
 from cluster.messages import AboutRetained, FindKeys, FoundKeys, KeyHolder, ReplacedRetained, ReplaceRetained
 
 SLOT_BITS = 11
@@ -187,6 +188,13 @@ class Replacing:
             self._restricted.setdefault(key, set()).add(number)
         self._find(claim)
         return number
+
+    def overwrite(self, entry_id: EntryId, entry: RetainedEntry) -> bool:
+        """Replace a publisher's own message without a claim, if nobody else is concerned. Return whether it did."""
+        if self._others or entry.key in self._exclusive.claimed or not self._store.may_overwrite(entry_id, entry):
+            return False
+        self._store.overwrite(entry_id, entry, self._next_version())
+        return True
 
     def restore(self) -> None:
         """Repeat the replacement for all restored keys, because any of them may have been incomplete at the crash."""

@@ -134,6 +134,10 @@ class RetainedService:
         """
         self.replacing.when(claim, partial(self._journal.when, batch, action))
 
+    def has_finished(self, batch: int, claim: int) -> bool:
+        """Return whether `when` has nothing to wait for."""
+        return self._journal.has(batch) and self.replacing.is_complete(claim)
+
     def restore(self, recovered: Recovered, now_us: int) -> None:
         """Restore the retained messages from disk, and finish their replacements. `now_us` is wall-clock time."""
         self.store.restore(recovered, now_us, self.now_ms)
@@ -159,6 +163,7 @@ class RetainedService:
         is_mqtt: bool = False,
         older: Mapping[int, Sequence[int]] = NO_DICT,
         connection: int | None = None,
+        is_single_reading: bool = False,
     ) -> list[tuple[int, str]]:
         """Retain a batch of publications; return (sequence, reason) for each one that exceeds a limit.
 
@@ -172,6 +177,7 @@ class RetainedService:
             is_mqtt: Allows any lifetime, because MQTT requires a retained message to replace the previous one.
             older: By sequence, the sequences of that key's values that may still arrive live (`RecentValues.add`).
             connection: The number of the publisher's connection, if it has one.
+            is_single_reading: See `RetainedEntry.is_single_reading`.
         """
         not_kept: list[tuple[int, str]] = []
         # Without peers, a claim calls `fits` before this method returns, and a refusal is part of the result. With
@@ -194,12 +200,16 @@ class RetainedService:
             if not (is_mqtt and is_split(payload)) and not well_formed(payload, self._limits):
                 continue  # the matchers will reject it
             entry, too_long = RetainedEntry(time_us, None, None, False, payload), None
+            entry.is_single_reading = is_single_reading
             if (life_ms := for_ms if isinstance(for_ms, int) else for_ms[index]) != UNTIL_UNPUBLISHED:
                 entry.until_us, entry.expires_ms = time_us + 1000 * life_ms, self.now_ms + life_ms
                 if life_ms > self._settings.for_s_max * 1000 and not is_mqtt:
                     too_long = f"valid for {life_ms / 1000:g} s, the limit is {self._settings.for_s_max} s"
             if keys and keys[index]:
                 entry.key, entry.decided, entry.older = keys[index], False, older.get(sequence, ())
+                if is_single_reading and self.replacing.overwrite(entry_id, entry):
+                    self._count_outcome(publisher, None)
+                    continue
                 if self.store.has_successor(entry.key, entry_id):
                     continue  # a retransmission of a publication that has been replaced
             is_new = entry_id not in self.store

@@ -8,7 +8,8 @@ A withdrawal can overtake a copy of the publication that is being retransmitted 
 keeps tombstones for recent withdrawals, and ignores the publications that they name.
 
 A publication is written to the journal before it is forwarded, and again when it is settled. It is acknowledged once
-that is on disk. Handovers and withdrawals are also persisted before they are acknowledged.
+that is on disk. A device's single reading needs only the first write. Handovers and withdrawals are also persisted
+before they are acknowledged.
 
 A publication with a replacing key is *undecided* until it has a version (`replacing.py`). A search blocks at an
 undecided publication, because that publication may yet be dropped.
@@ -84,6 +85,11 @@ class RetainedEntry:
     """Whether the publisher can no longer retransmit this publication. The flag is not stored on disk."""
     older: Sequence[int] = ()
     """Until it is settled, the sequences of the publisher's values for the key that may still arrive live."""
+    is_single_reading: bool = False
+    """Whether it came over MQTT with QoS 0 or 1, after all earlier publications of its connection were acknowledged.
+
+    Only this process can then send it or an earlier one again. After a restart it is thus settled, and it is saved so.
+    """
 
     def older_than(self, sequence: int) -> list[int]:
         return [one for one in self.older if one < sequence]
@@ -234,7 +240,8 @@ class RetainedStore:
             if entry.older:
                 self.unnoted[entry_id] = entry
             times = entry.time_us, entry.until_us
-            self._write(SaveRetained(*entry_id, *times, entry.settled, entry.payload, entry.key, entry.version))
+            settled = entry.settled or entry.is_single_reading
+            self._write(SaveRetained(*entry_id, *times, settled, entry.payload, entry.key, entry.version))
 
     def gather(self) -> tuple[list[Write], None]:
         """Return the notes for a batch of the journal. Most values of a busy key are replaced before they need one."""
@@ -322,6 +329,18 @@ class RetainedStore:
         self.remove_replaced(entry.key, version, entry_id)
         entry.version, entry.saved = version, False
         self._holders[entry.key] = entry_id
+        self._save(entry_id, entry)
+
+    def may_overwrite(self, entry_id: EntryId, entry: RetainedEntry) -> bool:
+        """Return whether the key's holder is an earlier publication of this publisher, and no limit is near."""
+        holder = self._holders.get(entry.key)
+        return holder is not None and precedes(holder, entry_id) and self.bytes + entry.size <= self._settings.bytes
+
+    def overwrite(self, entry_id: EntryId, entry: RetainedEntry, version: int) -> None:
+        """Make a new publication the holder of its key, as `add` and `decide` together would."""
+        self.remove(self._holders[entry.key])
+        entry.version, entry.decided = version, True
+        self._put(entry_id, entry)
         self._save(entry_id, entry)
 
     def remove_replaced(self, key: str, version: int, by: EntryId) -> None:
@@ -433,11 +452,14 @@ class RetainedStore:
             self.remove(entry_id)
 
     def settle(self, publisher: str, instance: int, first: int, last: int) -> bool:
-        """Mark a range of sequences as fully delivered and persist them; return whether any of them is stored."""
-        is_any_stored = False
+        """Mark a range of sequences as fully delivered and persist them; return whether any needs that second write."""
+        needs_write = False
         for entry_id in self._entries.irange((publisher, instance, first), (publisher, instance, last)):
-            is_any_stored = True
             entry = self._entries[entry_id]
+            if entry.is_single_reading:
+                entry.settled = True
+                continue
+            needs_write = True
             if entry.older:
                 entry.older = ()
                 self._remove_note(entry_id)
@@ -445,7 +467,7 @@ class RetainedStore:
                 entry.saved = False  # its record must be updated
             entry.settled = True
             self._save(entry_id, entry)
-        return is_any_stored
+        return needs_write
 
     def finish(self, publisher: str, instance: int) -> None:
         """Mark the publications of a finished publisher instance, none of which can still be in flight."""

@@ -6,14 +6,17 @@ import msgspec
 import pytest
 
 from cluster.config import Config, Flow, MqttSettings
+from cluster.connection_point.journal import RemoveRetained, SaveRetained
 from cluster.helpers import fast_paths
-from cluster.messages import ClientConnected, OperatorRequest, SendClient, SendClients
+from cluster.messages import ClientConnected, OperatorRequest, SendClient, SendClients, Store
 from cluster.mqtt.packets import ConnectPacket, Properties, PubackPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.publishing import MqttPublishing
 from cluster.mqtt.reasons import Reason
 from cluster.users.document import encode, users_from
 from cluster.users.secrets import stored_secret
 from tests.support.mqtt.many_devices import Fleet
+from tests.support.mqtt.stepped_broker import Broker
+from tests.unit.mqtt.cost_support import calls_of
 
 DEVICES = range(2, 8)
 SUBSCRIBER = 1
@@ -32,7 +35,7 @@ PAYLOADS = [
 ]
 GAUGES = (
     *("accepted", "acknowledged", "rejected", "refused_publish", "mqtt_messages", "in_flight", "unacknowledged_bytes"),
-    *("mqtt_bytes_received", "mqtt_bytes_sent"),
+    *("mqtt_bytes_received", "mqtt_bytes_sent", "valid_kept", "valid_not_kept", "valid_publications", "valid_bytes"),
 )
 
 
@@ -60,9 +63,7 @@ def random_packet(rng, number, packet_id):
     topic = rng.choice([*[f"devices/{number}/a"] * 8, f"devices/{number}/b", "devices/2/a"])
     properties = rng.choice([*[Properties()] * 10, Properties(topic_alias=1), Properties(user_property=(("n", "2"),))])
     qos = rng.choice([0, 0, 0, 1, 1, 1, 2])
-    return PublishPacket(
-        topic, rng.choice(PAYLOADS), qos, rng.random() < 0.01, False, packet_id * bool(qos), properties
-    )
+    return PublishPacket(topic, rng.choice(PAYLOADS), qos, rng.random() < 0.1, False, packet_id * bool(qos), properties)
 
 
 def history(seed):
@@ -80,7 +81,9 @@ def history(seed):
     received = sorted(fleet.got(SUBSCRIBER), key=lambda one: one.topic)
     own = [one for one in received if one.topic != "devices/2/a"]  # the order between publishers is free
     replies, gauges = [bytes(fleet.written[number]) for number in DEVICES], fleet.gauges()
-    return own, sorted(one.payload for one in received), replies, {name: gauges[name] for name in GAUGES}
+    stored = fleet.assembly.session_disks[fleet.peer].read().retained
+    retained = sorted((row.key, row.publisher, row.sequence, row.settled, row.payload) for row in stored)
+    return own, sorted(one.payload for one in received), replies, retained, {name: gauges[name] for name in GAUGES}
 
 
 @pytest.mark.full(after=2)
@@ -121,3 +124,56 @@ def test_the_pubacks_of_a_round_leave_in_one_instruction():
     (pubacks,) = [one for one in instructions if type(one) is SendClients]
     assert pubacks.chunks == dict.fromkeys(DEVICES, b"\x40\2\0\1")
     assert {one.connection for one in instructions if type(one) is SendClient} == {SUBSCRIBER}
+
+
+def state(number, value, *, retain=True):
+    return PublishPacket(f"state/{number}", b'{"n":%d}' % value, 1, retain, packet_id=1)
+
+
+def send_states(fleet, devices, value, *, retain=True):
+    fleet.send({one: state(one, value, retain=retain) for one in devices})
+    fleet.settle()
+
+
+def test_a_round_of_retained_readings_takes_one_commit():
+    fleet, devices, commits = Fleet(20), range(1, 21), []
+    for value in range(2):
+        send_states(fleet, devices, value)
+    fleet.assembly.instruct = lambda _, given: commits.extend(one for one in given if type(one) is Store) or given
+    send_states(fleet, devices, 2)
+    (commit,) = commits
+    assert list(map(type, commit.writes)) == [RemoveRetained, SaveRetained] * len(devices)
+    assert [len(fleet.got(one, PubackPacket)) for one in devices] == [3] * len(devices)
+
+
+def test_a_retained_reading_is_on_disk_before_it_is_delivered_or_acknowledged():
+    broker = Broker()
+    sensor = broker.login("sensor")
+    broker.say(sensor, state(1, 0))
+    broker.assembly.unsynced = list
+    broker.say(sensor, state(1, 1))
+    assert (len(broker.got(0)), len(broker.got(sensor, PubackPacket))) == (1, 1)
+    broker.wait(1100)  # delivery does not wait for a slow disk, but the acknowledgement does
+    assert (len(broker.got(0)), len(broker.got(sensor, PubackPacket))) == (2, 1)
+    del broker.assembly.unsynced
+    broker.settle()
+    assert len(broker.got(sensor, PubackPacket)) == 2
+    broker.crash(broker.peer)
+    assert [one.payload for one in broker.got(broker.login("late", "state/#"))] == [b'{"n":1}']
+
+
+def test_a_later_read_of_the_round_finds_the_retained_reading():
+    fleet = Fleet(2)
+    send_states(fleet, [1], 0)
+    fleet.send({1: state(1, 1), 2: PublishPacket("state/1", b"", retain=True)})
+    fleet.wait(100)
+    assert fleet.gauges()["valid_publications"] == 0
+
+
+def test_the_calls_that_retaining_adds_to_a_reading():
+    fleet, devices = Fleet(20), range(1, 21)
+    for value in range(2):
+        send_states(fleet, devices, value, retain=False)
+    plain = calls_of(lambda: send_states(fleet, devices, 2, retain=False))
+    send_states(fleet, devices, 3)
+    assert (calls_of(lambda: send_states(fleet, devices, 4)) - plain) / len(devices) <= 85
