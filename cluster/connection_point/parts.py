@@ -443,7 +443,7 @@ class Parts:
 
         # Subscriptions and notification delivery.
         self.filter_work = FilterWork(clock, table, counters)
-        parsing = self.filter_parsing = FilterParsing(out, receive_permissions.limits)
+        parsing = self.filter_parsing = FilterParsing(table, out, receive_permissions.limits)
         self.matcher_barrier: MatcherBarrier = MatcherBarrier(membership, changes, sessions)
         contexts = self.contexts = ContextSwitching(
             clock=clock,

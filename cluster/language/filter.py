@@ -151,6 +151,15 @@ def parse(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
         raise FilterError(error.reason, position=0, limit=error.limit) from error
 
 
+def parse_printed(text: str, tree: Tree, limits: FilterLimits) -> Filter:
+    """Like `parse`, for the canonical text of a tree. It is parsed only if the tree does not show that it fits."""
+    try:
+        fits = 4 * len(text) <= limits.text_bytes and check_limits(tree, limits)
+    except FilterError:
+        fits = False
+    return Filter(tree, normal_form(tree, limits), text) if fits else parse(text, limits)
+
+
 def read_filter(spelling: str, limits: FilterLimits) -> Filter:
     """Parse a filter from a string: as JSON if it starts with `{`, otherwise as filter text. Raises FilterError."""
     if not spelling.startswith("{"):

@@ -24,7 +24,7 @@ from cluster.language.leaves import Draft, where_false, where_true, where_unknow
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.normal import Conjunction, InPolygon, NormalForm, OneOf
 from cluster.language.patterns import MATCHES
-from cluster.language.tree import And, IsNotTrue, Not, Or, StringMatch, Tree
+from cluster.language.tree import And, Comparison, IsNotTrue, Not, Or, StringMatch, Tree
 
 _TRUE, _FALSE, _NOT_TRUE, _NOT_FALSE = range(4)
 _OPPOSITE = (_FALSE, _TRUE, _NOT_FALSE, _NOT_TRUE)
@@ -80,6 +80,8 @@ class _Expansion:
         self._merges_left = limit * _MERGES_PER_CONJUNCTION
 
     def expand(self, node: Tree, outcome: int) -> list[Draft]:
+        if type(node) is Comparison and outcome == _TRUE:  # the usual node, and a failing `isinstance` is slow
+            return where_true(node)
         if isinstance(node, (And, Or)):
             expansions = [self.expand(operand, outcome) for operand in node.operands]
             if isinstance(node, And) == (outcome in (_TRUE, _NOT_FALSE)):  # all operands must have this outcome

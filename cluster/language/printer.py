@@ -65,10 +65,12 @@ _KIND_WORDS = (
 
 def text_of(tree: Tree) -> str:
     """Return the canonical text of a tree. This is the inverse of `tree_of_text`."""
+    if type(tree) is Comparison or type(tree) is StringMatch:  # the usual nodes, and a failing `isinstance` is slow
+        return _predicate(tree, "")
     if isinstance(tree, Or):
         return " or ".join(map(text_of, tree.operands))
     if isinstance(tree, And):
-        return " and ".join(_in_parentheses_if(isinstance(each, Or), each) for each in tree.operands) or "true"
+        return " and ".join(_in_parentheses_if(type(each) is Or, each) for each in tree.operands) or "true"
     if isinstance(tree, IsNotTrue):
         return f"({text_of(tree.operand)}) is not true"
     if isinstance(tree, Not):

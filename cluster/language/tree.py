@@ -136,6 +136,8 @@ CoordinatePredicate = GeoPredicate | HasPosition
 """The predicates that test two attributes. Only a GeoPredicate has an area."""
 Predicate = Comparison | Range | Membership | StringMatch | KindTest | CoordinatePredicate
 Tree = Predicate | Not | And | Or | IsNotTrue
+# A failing `isinstance` is slow for these classes, so the loops over each new filter's nodes test the exact type.
+_CONNECTIVES = frozenset({Not, And, Or, IsNotTrue})
 
 
 def is_term(name: str) -> bool:
@@ -267,7 +269,7 @@ def all_of(operands: Sequence[Tree]) -> Tree:
         return operands[0]
     flat: list[Tree] = []
     for operand in operands:
-        flat.extend(operand.operands if isinstance(operand, And) else (operand,))
+        flat.extend(operand.operands if type(operand) is And else (operand,))
     return flat[0] if len(flat) == 1 else And(tuple(flat))
 
 
@@ -277,7 +279,7 @@ def any_of(operands: Sequence[Tree]) -> Tree:
         return operands[0]
     flat: list[Tree] = []
     for operand in operands:
-        flat.extend(operand.operands if isinstance(operand, Or) else (operand,))
+        flat.extend(operand.operands if type(operand) is Or else (operand,))
     return Or(tuple(flat))
 
 
@@ -290,15 +292,15 @@ def walk(tree: Tree) -> Iterator[tuple[Tree, int]]:
     while waiting:
         node, depth = waiting.pop()
         yield node, depth
-        if isinstance(node, And):
-            inside = [(child, depth + isinstance(child, Or)) for child in node.operands]
+        if type(node) is And:
+            inside = [(child, depth + (type(child) is Or)) for child in node.operands]
             waiting.extend(reversed(inside))
-        elif isinstance(node, Or):
+        elif type(node) is Or:
             waiting.extend((child, depth) for child in reversed(node.operands))
-        elif isinstance(node, Not):
+        elif type(node) is Not:
             child = node.operand
             waiting.append((child, depth + (1 - takes_not(child)) + is_joined(child)))
-        elif isinstance(node, IsNotTrue):
+        elif type(node) is IsNotTrue:
             waiting.append((node.operand, depth + 1))
 
 
@@ -337,10 +339,12 @@ def check_limits(tree: Tree, limits: FilterLimits) -> bool:
     for node, depth in walk(tree):
         if depth > limits.depth:
             raise FilterError(f"more than {limits.depth} levels deep", limit=limits.depth)
-        predicates += isinstance(node, Predicate)
+        if type(node) in _CONNECTIVES:
+            continue
+        predicates += 1
         if predicates > limits.predicates:
             raise FilterError(f"more than {limits.predicates} predicates", limit=limits.predicates)
-        if isinstance(node, Membership) and len(node.values) > limits.list_values:
+        if type(node) is Membership and len(node.values) > limits.list_values:
             raise FilterError(f"a list of more than {limits.list_values} values", limit=limits.list_values)
         for name in _names(node):
             if is_term(name):
@@ -353,6 +357,8 @@ def check_limits(tree: Tree, limits: FilterLimits) -> bool:
 
 
 def _names(node: Tree) -> tuple[str, ...]:
+    if type(node) is Comparison or type(node) is StringMatch:
+        return (node.attribute,)
     if isinstance(node, CoordinatePredicate):
         return node.latitude, node.longitude
     if isinstance(node, And | Or | Not | IsNotTrue):

@@ -29,6 +29,7 @@ import msgspec
 
 from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_DEQUE
+from cluster.language.tree import Tree
 from cluster.mqtt import link as link_limits
 from cluster.mqtt.delivering import Delivering
 from cluster.mqtt.encoding import encode_refusal
@@ -239,6 +240,10 @@ class MqttConnection:
         """Return the frames with which another connection point continues a clean session's subscriptions."""
         frames = map(subscribe_frame, self._subscribing.by_text.values())
         return [msgspec.structs.replace(frame, again=True) for frame in frames]
+
+    def requested_tree(self, request: int) -> Tree | None:
+        """See `Subscribing.requested_tree`."""
+        return self._subscribing.requested_tree(request)
 
     def written_subscription(self, number: int) -> str | None:
         """Return the `written_text` of the subscription with this number, or None if there is none."""

@@ -21,10 +21,12 @@ from typing import Any
 import msgspec
 
 from cluster.errors import FilterError, FilterNotPermittedError
+from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_DICT
 from cluster.language.limits import WIDEST_LIMITS, FilterLimits
 from cluster.language.printer import text_of
 from cluster.language.replay_clauses import with_past
+from cluster.language.tree import Comparison, Tree
 from cluster.messages import SUBSCRIPTION_MASK
 from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.packets import (
@@ -57,6 +59,8 @@ _REASONS = {
     "permission": Reason.NOT_AUTHORIZED,
 }
 """The SUBACK reason code for each error code of a Refused frame."""
+_GRANTED = tuple(map(Reason, range(3)))
+"""The SUBACK reason code for each QoS."""
 _AT_LIMIT = "subscriptions are open"
 """The end of the error text for a client that has too many subscriptions.
 
@@ -136,7 +140,7 @@ class Subscribing:
 
     __slots__ = (
         "_budget", "_closing", "_fetchers", "_link", "_next_number", "_partial_suback", "_pending", "_settings",
-        "by_number", "by_text", "closed", "flags", "is_persistent",
+        "_suffixed", "by_number", "by_text", "closed", "flags", "is_persistent",
     )  # fmt: skip
 
     def __init__(self, link: MqttLink, settings: MqttSettings) -> None:
@@ -150,6 +154,8 @@ class Subscribing:
         """Every subscription that a notification may refer to, including those being closed."""
         self.by_text: dict[str, MqttSubscription] = {}
         """The current subscriptions, by the topic filter text that the client sent."""
+        self._suffixed: dict[str, dict[str, None]] = NO_DICT
+        """The texts in `by_text` that have a `?FILTER` suffix, as ordered sets, by the text without the suffix."""
         self.closed: dict[int, MqttSubscription | None] = NO_DICT
         """Closed subscriptions of a resumed session, for which only retransmissions are sent; None until parsed."""
         self._pending: dict[int, tuple[_PendingAck, int, MqttSubscription | None]] = NO_DICT
@@ -223,7 +229,7 @@ class Subscribing:
             if parsed is None:
                 ack.reasons.append(Reason.QUOTA_EXCEEDED)
                 continue
-            ack.reasons.append(Reason(options.qos))
+            ack.reasons.append(_GRANTED[options.qos])
             if isinstance(parsed, FilterError):
                 ack.reasons[-1] = Reason.TOPIC_FILTER_INVALID
                 self._explain(ack, "subscription refused", options.topic_filter, str(parsed))
@@ -232,7 +238,7 @@ class Subscribing:
                 self._explain(ack, "subscription accepted", parsed.text, parsed.warning)
             used = _for_bridge(options, parsed) if self._link.is_bridge else options
             self._open(ack, parsed, _Carried(used, identifiers[0] if identifiers else 0, where))
-        self._budget.count(len(one.topic_filter) + where_length for one in chunk)
+        self._budget.count([len(one.topic_filter) + where_length for one in chunk])
 
     def _explain(self, ack: _PendingAck, outcome: str, text: str, reason: str) -> None:
         """Log a refusal or warning about one topic filter. The first one also becomes the SUBACK's reason string."""
@@ -255,7 +261,7 @@ class Subscribing:
         former = self.by_text.get(parsed.text)
         if former is None:
             number = self._new_number(is_second=False)
-            subscription = self.by_text[parsed.text] = MqttSubscription(number, parsed, options, identifier)
+            self._add(subscription := MqttSubscription(number, parsed, options, identifier))
             retained = options.retain_handling < RETAINED_NEVER and parsed.takes_retained
             self._send_subscribe(ack, subscription, carried, retained=retained)
             return
@@ -275,6 +281,22 @@ class Subscribing:
             former.metrics = None
             carried.is_second = True
             self._send_subscribe(ack, MqttSubscription(number, parsed, options, identifier), carried, retained=True)
+
+    def _add(self, subscription: MqttSubscription) -> None:
+        """Make a subscription the current one for a text that has none."""
+        text = subscription.parsed.text
+        self.by_text[text] = subscription
+        if "?" in text and (plain := subscription.parsed.without_suffix):
+            self._suffixed = self._suffixed or {}
+            self._suffixed.setdefault(plain, {})[text] = None
+
+    def _remove(self, text: str) -> MqttSubscription:
+        subscription = self.by_text.pop(text)
+        if plain := subscription.parsed.without_suffix:
+            del self._suffixed[plain][text]
+            if not self._suffixed[plain]:
+                del self._suffixed[plain]
+        return subscription
 
     def _new_number(self, *, is_second: bool) -> int:
         """Allocate a subscription number.
@@ -305,6 +327,18 @@ class Subscribing:
         initial, text = INITIAL_VALID if retained else INITIAL_NONE, with_past(frame.filter, parsed.past)
         self._link.to_broker.append(msgspec.structs.replace(frame, request=request, filter=text, initial=initial))
 
+    def requested_tree(self, request: int) -> Tree | None:
+        """Return the tree of a pending Subscribe frame's filter, if its text has nothing else and is worth skipping."""
+        _, _, opening = self._pending.get(request, (None, 0, None))
+        if opening is None or self.is_persistent or not fast_paths.ENABLED:
+            return None
+        parsed = opening.parsed
+        if type(parsed.filter) is Comparison:  # `parse` recognises one topic faster than the tree could be checked
+            return None
+        if parsed.rule or parsed.past is not None or parsed.is_flag:
+            return None
+        return parsed.filter
+
     def find(self, number: int) -> MqttSubscription | None:
         """Return the open or closed subscription that a notification refers to."""
         return self.by_number.get(number) or self.closed.get(number)
@@ -321,26 +355,27 @@ class Subscribing:
         In a long list, only the first topic filters are validated.
         """
         ack = _PendingAck(packet.packet_id, [], is_unsuback=True)
-        named: dict[str, list[MqttSubscription]] = {text: [] for text in packet.topic_filters}
-        for subscription in self.by_text.values():
-            for text in subscription.parsed.ended_by:
-                # A client that has both `item` and `item?id=5` may mean them as two topics.
-                is_other = subscription.parsed.literal and text != subscription.parsed.text and text in self.by_text
-                if text in named and not is_other:
-                    named[text].append(subscription)
+        named = {text: self._ended_by(text) for text in set(packet.topic_filters)}
         checked = chunk_size(map(len, packet.topic_filters))
         for text in packet.topic_filters:
-            ended = [one for one in named.pop(text, ()) if one.parsed.text in self.by_text]
+            ended = [self._remove(one) for one in named.pop(text, ()) if one in self.by_text]
             ack.reasons.append(Reason.SUCCESS if ended else Reason.NO_SUBSCRIPTION_EXISTED)
             if not ended and len(ack.reasons) <= checked:
                 with suppress(FilterError):
                     self._parse(text, NO_PROPERTIES)  # only to raise ViolationError if it is malformed
             for subscription in ended:
-                del self.by_text[subscription.parsed.text]
                 self._close(subscription.number, ack)
                 self._close(self._fetchers.pop(subscription.parsed.text, None), ack)
         self._budget.count(map(len, packet.topic_filters[:checked]))
         self._write_if_complete(ack)
+
+    def _ended_by(self, text: str) -> list[str]:
+        """Return the texts of the subscriptions that an UNSUBSCRIBE ends. EMQX clients omit the `?FILTER` suffix."""
+        suffixed = self._suffixed.get(text, ())
+        if text not in self.by_text:
+            return list(suffixed)
+        # A client that has both `item` and `item?id=5` may mean them as two topics.
+        return [text, *(one for one in suffixed if not self.by_text[one].parsed.literal)]
 
     def _close(self, number: int | None, ack: _PendingAck | None = None) -> None:
         if number is None:
@@ -393,7 +428,7 @@ class Subscribing:
             del self._fetchers[text], self.by_number[subscription.number]
         elif self.by_text.get(text) is subscription:
             if former is None:
-                del self.by_text[text], self.by_number[subscription.number]
+                del self.by_number[self._remove(text).number]
             else:
                 self.by_text[text] = self.by_number[subscription.number] = former
         ack.reasons[index] = _REASONS.get(frame.code, Reason.UNSPECIFIED_ERROR)
@@ -438,7 +473,7 @@ class Subscribing:
                 self._fetchers = self._fetchers or {}
                 self._fetchers[parsed.text] = number
             else:
-                self.by_text[parsed.text] = subscription
+                self._add(subscription)
                 self._open_wanted_flag(subscription)
 
     def clear(self, numbers: Iterable[int]) -> None:
@@ -458,13 +493,14 @@ class Subscribing:
 def subscribe_frame(subscription: MqttSubscription, carried: _Carried | None = None) -> Subscribe:
     """Return the frame that opens a subscription for live messages."""
     parsed = subscription.parsed
-    text = "not true and " * parsed.is_flag + text_of(parsed.filter)  # a wanted flag must match nothing
+    is_flag = parsed.is_flag
+    text = "not true and " * is_flag + text_of(parsed.filter)  # a wanted flag must match nothing
     if carried is not None:
         text = f'({text}){_CARRIED}"{b64encode(_encode(carried)).decode()}"'
     if parsed.rule:
         text += f" then {parsed.rule}"
     policy = f"{SHARED_POLICY}{parsed.text})" if parsed.group else POLICY
-    return Subscribe(0, subscription.number, text, policy, wakes=not parsed.is_flag)
+    return Subscribe(0, subscription.number, text, policy, wakes=not is_flag)
 
 
 def _for_bridge(options: TopicRequest, parsed: TopicSubscription) -> TopicRequest:

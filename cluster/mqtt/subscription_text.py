@@ -114,10 +114,10 @@ class TopicSubscription(msgspec.Struct, frozen=True):
         return self.topic_filter.startswith(WANTED_TOPICS)
 
     @property
-    def ended_by(self) -> tuple[str, ...]:
-        """The texts with which UNSUBSCRIBE can end this subscription. EMQX clients omit the `?FILTER` suffix."""
+    def without_suffix(self) -> str:
+        """The text without its `?FILTER` suffix, or "" if it has no suffix or has a `where/FILTER/` prefix."""
         plain = f"{SHARED}{self.group}/{self.topic_filter}" if self.group else self.topic_filter
-        return (self.text,) if self.echo or plain == self.text else (self.text, plain)
+        return "" if self.echo or plain == self.text else plain
 
 
 class _Suffix(msgspec.Struct, frozen=True):

@@ -52,6 +52,10 @@ PATHS = {
     "described payload": ("cluster/payloads/reader.py", "return [Described({**found"),
     "allowed topic": ("cluster/users/publishing_rights.py", "return publication  # the topic decides"),
     "appended role values": ("cluster/users/publishing_rights.py", "publication[1:], self._appended)"),
+    # Subscribing and retaining
+    "parsed filter": ("cluster/mqtt/subscribing.py", "return parsed.filter"),
+    "no retained messages": (f"{POINT}/subscribing/subscription_intake.py", "del subscriptions.serving[number], "),
+    "overwritten own message": (f"{POINT}/retained/replacing.py", "self._store.overwrite("),
     # Routing and joining
     "packed round": ("cluster/wire/rounds.py", "readings = _encode(runs)"),
     "numbers for one exit point": ("cluster/access_point/machine.py", "return [key[1]] * len(runs), sequences"),

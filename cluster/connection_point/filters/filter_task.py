@@ -19,7 +19,7 @@ from cluster.conditions.definition import (
 from cluster.errors import FilterError, RefusedError
 from cluster.language import Filter, FilterLimits, encode_normal
 from cluster.language.context import names_in
-from cluster.language.filter import read_filter
+from cluster.language.filter import parse_printed, read_filter
 from cluster.language.normalise import Work
 from cluster.language.replay_clauses import age_us, split_past
 from cluster.language.text import template_of_text
@@ -56,6 +56,8 @@ class FilterTask(Struct, frozen=True):
     text: str
     permission: Permission
     limits: FilterLimits
+    tree: Tree | None = None
+    """The tree from which `text` was printed, if an MQTT connection in this process has parsed the filter."""
 
     def run(self, limits: FilterLimits | None = None) -> ParsedSubscription:
         """Parse and normalise the subscription. This typically takes 50 µs, and at most 250 ms."""
@@ -69,7 +71,10 @@ class FilterTask(Struct, frozen=True):
             if names_in(filter):
                 template, form = template_of_text(filter, limits), b""
             else:
-                read = read_filter(without_carried(filter, limits), limits)
+                if self.tree is None:
+                    read = read_filter(without_carried(filter, limits), limits)
+                else:
+                    read = parse_printed(filter, self.tree, limits)
                 template, form = read.tree, permitted_form(read, self.permission, limits)
         except FilterError as error:
             return ParsedSubscription(Work.merges - before, error)

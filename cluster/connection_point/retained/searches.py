@@ -111,6 +111,11 @@ class Searches:
                 for message in messages:
                     self.received(sender, message)
 
+    @property
+    def finds_nothing(self) -> bool:
+        """Whether the cluster is known to have no retained message, so that a search would end without a result."""
+        return len(self._peers.slots) == 1 and not self._peers.is_silent and not self._store
+
     def ask(self, session: int, initial: Initial) -> None:
         """Start the search for a new subscription's retained messages. The matchers must have the subscription."""
         initial.ask(self._peers.slots, self._floors)

@@ -22,9 +22,10 @@ from cluster.connection_point.filters.filter_task import (
 )
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import TURN_US, Session
+from cluster.connection_point.state.table import ClientTable
 from cluster.language import FilterLimits
 from cluster.messages import FilterParsed, ParseFilter
-from cluster.wire.frames import Define
+from cluster.wire.frames import Define, Subscribe
 
 CHEAP_CHARACTERS: Final = 400
 CHEAP_CONJUNCTIONS: Final = 32
@@ -34,7 +35,8 @@ CHEAP_CONJUNCTIONS: Final = 32
 class FilterParsing:
     """Schedules the parsing of all clients' filters, inline or in the worker process."""
 
-    def __init__(self, out: Output, limits: FilterLimits) -> None:
+    def __init__(self, table: ClientTable, out: Output, limits: FilterLimits) -> None:
+        self._table = table
         self._out = out
         self._limits = limits
         self._low_limits = msgspec.structs.replace(limits, conjunctions=min(CHEAP_CONJUNCTIONS, limits.conjunctions))
@@ -47,9 +49,12 @@ class FilterParsing:
         self._in_flight: dict[str, FilterJob[Any]] = {}
         """For each user, the job that the worker is running."""
 
-    def subscription(self, session: Session, text: str) -> FilterJob[ParsedSubscription]:
+    def subscription(self, session: Session, frame: Subscribe) -> FilterJob[ParsedSubscription]:
         """Return the parse job for a client's next Subscribe frame. The job is cached until `forget`."""
-        return self._job(session, FilterTask(text, session.permission, self._limits))
+        assert session.connection is not None, "a request needs a connection"
+        protocol = self._table.connections[session.connection].endpoint.mqtt
+        tree = None if protocol is None else protocol.requested_tree(frame.request)
+        return self._job(session, FilterTask(frame.filter, session.permission, self._limits, tree))
 
     def definition(self, session: Session, frame: Define) -> FilterJob[ParsedDefinition]:
         """Return the parse job for a client's next request to define a condition. It is cached until `forget`."""

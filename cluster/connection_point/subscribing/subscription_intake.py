@@ -10,7 +10,7 @@ from cluster.connection_point.hand_back.leavers import LeavingMembers
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.queue.interface import HeldSubscription
-from cluster.connection_point.retained.initial import Initial
+from cluster.connection_point.retained.initial import Initial, frame_of
 from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.routing.changes import PendingChanges
 from cluster.connection_point.routing.client_names import ClientNames
@@ -27,6 +27,7 @@ from cluster.connection_point.subscribing.subscription_checks import (
     SubscriptionChecks,
 )
 from cluster.errors import FilterError, PolicyError, RefusedError
+from cluster.helpers import fast_paths
 from cluster.language import encode_normal
 from cluster.language.normal import NOTHING
 from cluster.language.normalise import Work
@@ -210,9 +211,24 @@ class SubscriptionIntake:
                 self._out.write(session, done)
             initial = subscriptions.serving.get(number)
             if initial is not None and not initial.asking:
-                session.search_retained(initial, self._retained.searches)
+                self._serve_retained(session, initial)
         self._changes.report_if_rebuilt()
         self._client_departure.schedule_check()
+
+    def _serve_retained(self, session: Session, initial: Initial) -> None:
+        """Start the search for a confirmed subscription's retained messages, unless there are none at all."""
+        subscriptions, number, searches = session.subscriptions, initial.number, self._retained.searches
+        # A durable session has reserved queue positions, and a rule waits for the end. The search takes care of both.
+        is_plain = session.durable is None and number not in session.rule_subscriptions and session.greeting is None
+        if not (fast_paths.ENABLED and is_plain and searches.finds_nothing and not session.outbox.queued):
+            session.search_retained(initial, searches)
+            return
+        del subscriptions.serving[number], subscriptions.initials[number]
+        if not subscriptions.initials:
+            subscriptions.initials.clear()  # frees the hash table
+        self._table.touched[session.key & SESSION_MASK] = session  # later subscriptions may have waited for this one
+        if number & FETCHER_BIT or not self._table.is_mqtt(session):  # MQTT needs the end only to close a fetcher
+            self._out.write(session, frame_of(number, [], last=True))
 
     def _finish_closing(self, session: Session, number: int) -> None:
         subscriptions = session.subscriptions

@@ -102,11 +102,10 @@ def test_a_filter_that_can_not_be_read_is_refused(text: str, complaint: str) -> 
 
 
 def test_what_an_unsubscribe_ends() -> None:
-    for text, ending, others in (
-        ("air/28?no2 > 40", {"air/28?no2 > 40", "air/28"}, {"air/28?no2 > 50", "air/#"}),
-        ("where/no2 > 40/air/#", {"where/no2 > 40/air/#"}, {"air/#", "where/no2 > 50/air/#"}),
-        ("air/#", {"air/#"}, {"air", "#"}),
+    for text, ending in (
+        ("air/28?no2 > 40", {"air/28?no2 > 40", "air/28"}),
+        ("where/no2 > 40/air/#", {"where/no2 > 40/air/#"}),
+        ("air/#", {"air/#"}),
     ):
         found = read_subscription(text, NO_PROPERTIES)
-        assert ending.issubset(found.ended_by)
-        assert others.isdisjoint(found.ended_by)
+        assert ending == {found.text, found.without_suffix} - {""}
