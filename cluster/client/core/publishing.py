@@ -13,8 +13,8 @@ publications are retransmitted under the same numbers and the broker drops dupli
 Other threads can number such offers themselves, in a reservation (`reservation.py`). While one is open, no offer waits
 and nothing else is numbered.
 
-Consecutive offers with the same acknowledgement level and validity are merged into a chunk, which becomes one Publish
-frame. A chunk is split if the credit or the frame size limit requires it.
+Consecutive offers with the same acknowledgement level and validity, and nearly the same time, are merged into a chunk,
+which becomes one Publish frame. A chunk is split if the credit or the frame size limit requires it.
 """
 
 import struct
@@ -28,6 +28,8 @@ from cluster.wire.frames import ACKNOWLEDGE_NONE, Acknowledged, Original, Publis
 
 CHUNK_COUNT_MAX = 1024
 CHUNK_BYTES_MAX = 64 * 1024
+CHUNK_SPAN_US = 100_000
+"""The most by which the time of an offer differs from that of its chunk, because a frame has only one time."""
 OFFLINE_BYTES_MAX = 64 * 1024 * 1024
 # An upper bound on the bytes of a Publish frame other than its lengths and payload.
 FRAME_OVERHEAD = 64
@@ -343,6 +345,7 @@ class Publishing:
         can_merge = (
             chunk is not None
             and (chunk.acknowledge, chunk.valid_for_ms) == (acknowledge, offer.valid_for_ms)
+            and abs(offer.time_us - chunk.time_us) <= CHUNK_SPAN_US
             and bool(chunk.keys) == bool(offer.key)
             and not (chunk.original or offer.original)
         )

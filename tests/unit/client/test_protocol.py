@@ -65,6 +65,16 @@ def test_nothing_is_numbered_before_there_is_a_connection() -> None:
     check_publishing(publishing)
 
 
+def test_readings_that_were_buffered_offline_keep_their_times() -> None:
+    publishing = Publishing()
+    publishing.offline_buffer = 10
+    for time_us in (1_000_000, 1_000_500, 3_600_000_000, 3_000_000_000):
+        assert publishing.offer(Offer([b"x"], frames.ACKNOWLEDGE_NONE, time_us=time_us))
+    publishing.connected(10, 1000, 4096)
+    sent = [(frame.time_us, len(split(frame))) for frame in decoded(publishing.take())]
+    assert sent == [(1_000_000, 2), (3_600_000_000, 1), (3_000_000_000, 1)]
+
+
 def test_offers_of_one_level_share_a_frame() -> None:
     publishing = Publishing()
     publishing.connected(10, 1000, 4096)
