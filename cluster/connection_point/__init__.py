@@ -48,7 +48,7 @@ It is called from each hook that it needs:
     another connection point             `PeerMessages._relayed`
     an event from the shell              `ConnectionPoint.handle`
     the end of a round                   `ConnectionPoint._end_round`, before the flush that sends the part's output
-    time                                 `ConnectionPoint._tick`, and `needs_ticks` if the idle tick rate is too slow
+    time                                 `ConnectionPoint._tick` and `ConnectionPoint.deadline_ms`
     a login                              `Login.open`
     a closed connection                  `ConnectionPoint._gone`
     the end of a durable session         `DurableSessions.discard`

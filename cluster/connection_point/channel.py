@@ -24,6 +24,7 @@ import msgspec
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import CONNECTION_POINT, AboutSession, Relay, Relayed, Send, client_key
 
 SEGMENT_BYTES = 32 << 10
@@ -168,6 +169,9 @@ class PeerChannel:
             self._fill_window(stream)
             if stream.bytes_to_acknowledge and self._is_open(stream):
                 self._transmit(stream)
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(any(one.in_flight or one.unsent or one.bytes_to_acknowledge for one in self._streams.values()))
 
     def _stream(self, slot: int, is_bulk: bool) -> _Stream:
         stream = self._streams.get((slot, is_bulk))

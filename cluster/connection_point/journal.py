@@ -16,6 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import Store
 
 ASIDE = 1 << 62
@@ -388,6 +389,9 @@ class Journal:
             self._changed |= self._deferred
         self._issued_at_tick, self.expects_pubacks = self._issued, False
         self.is_due = bool(self._writes or self._changed or self._actions)
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._deferred or self.pending)  # `Slowdown` and the shell watch a write at each tick
 
     def postpone(self) -> None:
         """Keep the current batch open until another change needs the disk, or until the next tick.

@@ -1,6 +1,7 @@
 """The coordinator decides cluster membership, scales the cluster and replaces dead processes. In reading order:
 
     machine            the state machine: cluster states and event dispatch
+    routine            the events that need no Tick after them
     records            the state of each slice's process
     stored_state       the state stored on disk: view, target and operation history
     nodes              which machines can run slices, and which are silent

@@ -31,6 +31,7 @@ from cluster.coordinator.shared import SharedState
 from cluster.coordinator.start_erasures import StartErasures
 from cluster.errors import RefusedError
 from cluster.health.verdict import skipped_by_condition
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline, soon_if
 from cluster.helpers.quantities import plural
 from cluster.messages import (
     CONNECTION_POINT,
@@ -322,6 +323,14 @@ class ConditionKeeper:
         is_due = any(one.parts for one in self._list.by_name.values()) and self._operations.is_settled
         if is_due and self._is_cluster_ready and self._version_in_force() == self._sent_version:
             self._planner.propose()
+
+    def deadline_ms(self) -> Deadline:
+        is_divided = any(one.parts for one in self._list.by_name.values())
+        return min(
+            soon_if(self._awaited or self._retirements.is_busy or self._shared.stored.erasing),
+            min(self._renewed_ms.values(), default=NO_DEADLINE) + self._lease_ms + 1,
+            self._planner.deadline_ms() if is_divided else NO_DEADLINE,
+        )
 
     def _new_part_number(self) -> int:
         """Use up a version of the list as a part number, because versions are persisted and never repeat."""

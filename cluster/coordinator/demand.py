@@ -28,6 +28,7 @@ from typing import Any
 
 from cluster.coordinator.shared import SharedState
 from cluster.health.verdict import SLOWED_GAUGE
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, Peer, Report
 from cluster.metrics.aggregates import rate
 from cluster.metrics.load import BRIEF, DRAINING, LASTING, LOADED, RECURRING, Work, leap, work_of
@@ -36,6 +37,7 @@ LASTING_MS, DRAIN_MS, CALM_MS, RECUR_MS = 12_000, 45_000, 3000, 60_000
 """A worker needs LASTING_MS to clear the backlog of four seconds at three times its capacity."""
 SPIKE_MS = 2000
 """Shorter saturation is no spike, and neither is that of logins. It would cause a small step before the next leap."""
+QUIET_LOAD = 0.1  # below this load, a report is not worth a wake-up of its own
 UPDATE_MS = 200
 LOGIN_WEIGHT = 0.25
 """Time that is spent on logins counts for this much, because a reconnect storm ends by itself."""
@@ -77,10 +79,12 @@ class Demand:
         self._drains_until_ms = 0  # until when a LOADED process prolongs DRAINING
         self._recurs_until_ms = 0  # until when new saturation is RECURRING
         self._has_news = False  # whether a report has arrived since the latest update
+        self._is_quiet = True  # whether that update, and the reports since then, have shown no load of QUIET_LOAD
 
-    def reported(self) -> None:
+    def reported(self, peer: Peer) -> None:
         """Record that a slice has sent a metrics report, so that a following tick updates the load."""
         self._has_news = True
+        self._is_quiet = self._is_quiet and all(one.busy < QUIET_LOAD for one in self._works([peer], {}).values())
 
     def tick(self) -> None:
         shared = self._shared
@@ -99,10 +103,15 @@ class Demand:
             self.of_process |= dict.fromkeys(loads, sum(loads.values()))
             if self._is_limit(works):
                 self._learn(works, elapsed_ms)
+        self._is_quiet = max(self.of_process.values(), default=0) < QUIET_LOAD
         may_count = self._moves_clients and (self._do_publishers_wait() or self._is_any_process_full())
         weights = list(map(self._saturation_weight, processes.values())) if may_count else []
         self.is_saturated = any(weights)
         self._advance(max(weights, default=0.0))
+
+    def deadline_ms(self) -> Deadline:
+        """The reports of a quiet cluster are evaluated at the tick that its next heartbeats bring."""
+        return self._updated_ms + UPDATE_MS if self._has_news and not self._is_quiet else NO_DEADLINE
 
     def load_since(self, peer: Peer, reports: Mapping[Peer, Report | None]) -> float:
         """Return the mean load of a slice's process since these earlier reports."""

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from cluster.conditions.parts import part_id
 from cluster.coordinator.shared import SharedState
+from cluster.helpers.deadlines import Deadline
 from cluster.messages import CONNECTION_POINT, Definition, Peer, Send
 from cluster.messages.conditions import DividePart, Part, PartReport
 from cluster.rules.bucket_homes import bucket_homes
@@ -82,6 +83,9 @@ class DivisionPlanner:
                 proposal = DividePart(condition.name, condition.generation, self._new_number(), *division)
             self._proposed[condition.generation] = proposal
             shared.out.append(Send(Peer(CONNECTION_POINT, homes[proposal.donor]), proposal))
+
+    def deadline_ms(self) -> Deadline:
+        return self._due_ms
 
     def has_work(self) -> bool:
         slots = self._shared.current_view.connection_points

@@ -24,6 +24,7 @@ from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.subscribers import subscriber_obstacle
 from cluster.coordinator.target import TargetError, layer_counts, sizes_in, slices_in
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import Peer
 
 RETRY_MS, RETRY_MS_MAX = 1_000, 30_000
@@ -170,6 +171,9 @@ class Drains:
             self._end_drains(gone)
         if stored.draining or stored.drain_sizes:
             self._move_slices()
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._shared.stored.draining or self._shared.stored.drain_sizes)
 
     def _move_slices(self) -> None:
         shared, stored = self._shared, self._shared.stored

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from cluster.coordinator.shared import SharedState
 from cluster.errors import RefusedError
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.helpers.quantities import duration_text
 from cluster.messages import CONNECTION_POINT, Log, Peer, Send
 from cluster.messages.documents import GroupStatus
@@ -256,6 +257,9 @@ class GroupLeases:
             for client_id in sessions or ():
                 home = Peer(CONNECTION_POINT, shared.sessions.stored_at(client_id)[-1])
                 shared.out.append(Send(home, EndPartition(client_id)))
+
+    def deadline_ms(self) -> Deadline:
+        return self._checked_ms + CHECK_MS if self._groups or self._deleting else NO_DEADLINE
 
     def status(self) -> list[GroupStatus]:
         definitions = {group_of(name): found for name, one in self.stored.items() if (found := _definition(one))}

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.unread_queues import UnreadQueues
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.messages import (
     CONNECTION_POINT,
     ClientBegan,
@@ -77,6 +78,9 @@ class Logins:
             self._is_spread, self._spread_ms = True, shared.now_ms
             peers = [peer for peer in shared.records if peer.layer == CONNECTION_POINT and self._is_running(peer)]
             shared.out += [Send(peer, LatestLogin(self._latest_us)) for peer in peers if len(peers) > 1]
+
+    def deadline_ms(self) -> Deadline:
+        return NO_DEADLINE if self._is_spread else self._spread_ms + SPREAD_MS
 
     def _is_running(self, peer: Peer) -> bool:
         record = self._shared.records.get(peer)

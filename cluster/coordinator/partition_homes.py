@@ -14,6 +14,7 @@ from cluster.coordinator.budgets import CLIENTS, QUEUES, QUOTAS, RULES, Budgets
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.shared import SharedState
 from cluster.health.verdict import NEAR_PERCENT
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.messages import CONNECTION_POINT, Log, Peer, Send
 from cluster.messages.groups import MovePartitions, StoredPartition
 from cluster.rules.bucket_homes import bucket_homes
@@ -90,6 +91,9 @@ class PartitionHomes:
                 copied[home] += backlog
         shared.out += [Log(f"a partition of a group or sink cannot move: {one}") for one in refusals.values()]
         shared.out += [Send(Peer(CONNECTION_POINT, home), MovePartitions(slots)) for home, slots in moves.items()]
+
+    def deadline_ms(self, stored: Mapping[str, StoredPartition]) -> Deadline:
+        return self._due_ms if stored else NO_DEADLINE
 
     def _wanted(self, stored: Mapping[str, StoredPartition]) -> Iterator[_Move]:
         shared = self._shared

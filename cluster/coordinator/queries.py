@@ -14,6 +14,7 @@ import msgspec
 
 from cluster.coordinator.sessions import SessionRegistry
 from cluster.coordinator.target import TargetError
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.messages import (
     CONNECTION_POINT,
     Answer,
@@ -195,6 +196,9 @@ class Queries:
         """Fail the queries that have timed out."""
         late = [number for number, query in self._pending.items() if now_ms > query.deadline_ms]
         return [self._fail(number, f"no answer within {ANSWER_MS} ms from") for number in late]
+
+    def deadline_ms(self) -> Deadline:
+        return min((one.deadline_ms + 1 for one in self._pending.values()), default=NO_DEADLINE)
 
     def lost(self, peer: Peer) -> list[Instruction]:
         """Fail the queries that are waiting for a lost connection point."""

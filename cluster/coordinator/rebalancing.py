@@ -33,6 +33,7 @@ from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.target import TargetError
 from cluster.health.verdict import NEAR_PERCENT
+from cluster.helpers.deadlines import SOON, Deadline, soon_if
 from cluster.helpers.quantities import plural
 from cluster.messages import CONNECTION_POINT, Log, Peer, Report, Send
 from cluster.messages.rebalancing import ChooseClients, ClientsChosen, LoadMeasured, MeasureLoad, Share, ShedClients
@@ -291,6 +292,13 @@ class Rebalancing:
         elif not self._awaited and shared.now_ms >= self._next_step_ms:
             self._next_step()
 
+    def deadline_ms(self) -> Deadline:
+        if self._awaited or self._chosen:
+            return SOON
+        if self._next_step == self._begin_interval and self._next_step_ms < self._shared.now_ms:
+            return soon_if(self._wants_interval())
+        return self._next_step_ms
+
     def _resized(self, slots: tuple[int, ...]) -> None:
         """Discard the measurements after a resize, and start rebalancing if connection points were added."""
         sessions = self._sessions(tuple(self._measured))
@@ -362,11 +370,14 @@ class Rebalancing:
         for slot in self._slots:
             self._ask(slot, MeasureLoad(self._request_id))
 
-    def _begin_interval(self) -> None:
-        """Take a measurement only to discard it, because it covers moves or an unknown time."""
+    def _wants_interval(self) -> bool:
         # A loaded connection point is measured even without a run: `Demand` must know if one publisher is the cause.
         is_loaded = self._settings.automatic and max(self._utilisations().values(), default=0) >= BUSY_MIN
-        if self._is_result_awaited() or self._may_start_run() or is_loaded:
+        return self._is_result_awaited() or self._may_start_run() or is_loaded
+
+    def _begin_interval(self) -> None:
+        """Take a measurement only to discard it, because it covers moves or an unknown time."""
+        if self._wants_interval():
             self._measure(self._await_interval)
         else:
             self._busy_since_ms, self._demand.flooded_slots = {}, ()

@@ -9,10 +9,10 @@ from cluster.messages import Join, Member, Peer, Report, Witnesses
 STALL_MS = 250
 """The gap between clock ticks above which the coordinator assumes that it was stalled itself.
 
-Ticks are normally 50 ms apart, and up to 200 ms in an idle cluster. A stall does not count as missed heartbeats.
+Apart from its sleeps, which do not count, ticks are 50 ms apart. A stall does not count as missed heartbeats.
 """
 LATE_MS = 600
-"""The silence from which a slice counts as late. An idle slice sends a heartbeat every 520 ms."""
+"""The silence from which a slice counts as late. A slice that sleeps sends a heartbeat within 550 ms."""
 
 
 class State(Enum):

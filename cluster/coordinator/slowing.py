@@ -27,6 +27,7 @@ from cluster.health.verdict import (
     Fault,
     slowing_finding,
 )
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.helpers.quantities import duration_text
 from cluster.messages import Log, Peer
 
@@ -79,6 +80,12 @@ class SlowingWatch:
         elif former and not self._limits:
             length = duration_text((max(one.seen_ms for one in former.values()) - self._began_ms) / 1000)
             self._shared.out.append(Log(f"publishers are no longer slowed; it lasted {length}", is_routine=True))
+
+    def deadline_ms(self) -> Deadline:
+        records = self._shared.records
+        gauges = (records[peer].counters for peer in self._shared.serving_connection_points())
+        is_slowed = self._limits or any(key.startswith(SLOWED_GAUGE) for one in gauges for key in one)
+        return self._waits.next_check_ms if is_slowed else NO_DEADLINE
 
     def _read_reports(self) -> tuple[dict[str, _Slowing], int]:
         """Return the present limits, and how many publishers wait for a process or disk."""

@@ -11,6 +11,7 @@ from itertools import islice
 from cluster.config.sinks import sink_of
 from cluster.coordinator.shared import SharedState
 from cluster.health.verdict import RECENT_S, STALL_S, Fault
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.helpers.quantities import duration_text
 from cluster.messages import DurableEnded, Log
 from cluster.messages.groups import StoredPartition
@@ -70,6 +71,9 @@ class UnreadQueues:
                 self._unlogged.remove(key)
                 self._shared.out.append(Log(self._describe(*key).text))
             self._recent = {key: one for key, one in self._recent.items() if now_ms - one[1] < 1000 * RECENT_S}
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._has_changed or self._unlogged)
 
     def faults(self) -> Iterator[Fault]:
         return (self._describe(*key) for key in sorted(self._recent) if self._is_loss(*key))

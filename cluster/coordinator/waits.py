@@ -14,13 +14,14 @@ from typing import NamedTuple
 from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
 from cluster.health.verdict import LATE_S, STARVED_GAUGE, WAIT_GAUGE, WRITE_WAITS, Fault, latency_fault
+from cluster.helpers.deadlines import BEAT_MS, NO_DEADLINE, TICK_MS, Deadline
 from cluster.messages import CONNECTION_POINT, MATCHER, Instruction, Peer, Send
 from cluster.messages.reports import NOTICED_WAIT_MS, ReadingsWait
 
 CHECK_MS = 250
 STEP_MS_MAX = 750
 """The most that the time between two ticks counts. After a stall of the coordinator, the heartbeats are unread."""
-IDLE_HEARTBEAT_MS = 550
+SLEEPING_HEARTBEAT_MS = BEAT_MS + TICK_MS
 FAULT_MS = 15_000
 """How long a fault outlasts its wait, so that the verdict does not flap, and Prometheus sees it."""
 OF_DISK = ("sessions", "output", "subscribers")
@@ -42,7 +43,7 @@ class WaitWatch:
 
     def __init__(self, shared: SharedState, heartbeat_ms: int) -> None:
         self._shared = shared
-        self._heartbeat_ms = max(heartbeat_ms, IDLE_HEARTBEAT_MS)
+        self._heartbeat_ms = max(heartbeat_ms, SLEEPING_HEARTBEAT_MS)
         self._now_ms, self._ticked_ms, self.checked_ms = 0, shared.now_ms, 0
         self._heard_ms: dict[tuple[Peer, int], int] = {}
         """By slice and incarnation. Unlike `SliceRecord.heard_ms`, it does not excuse the wait for a core."""
@@ -82,6 +83,15 @@ class WaitWatch:
             shared.out += self._notices(self._along_path_ms(waits), self._along_path_ms(unread))
         else:
             shared.out += self.paused(elapsed_ms)
+
+    def deadline_ms(self) -> Deadline:
+        """While messages wait, they are checked every CHECK_MS. Otherwise the ticks of the heartbeats suffice."""
+        has_waits = self._notified_ms or any(WAIT_GAUGE in one.counters for one in self._shared.records.values())
+        return self.next_check_ms if has_waits else NO_DEADLINE
+
+    @property
+    def next_check_ms(self) -> int:
+        return self._ticked_ms + CHECK_MS - (self._now_ms - self.checked_ms)
 
     def paused(self, elapsed_ms: int, *, is_for_store: bool = False) -> list[Instruction]:
         """Return the notices for a further part of a pause. The host calls this while it withholds the ticks."""

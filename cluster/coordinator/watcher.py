@@ -21,6 +21,7 @@ from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.roster import repeat_gone, send_witnesses
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
+from cluster.helpers.deadlines import NO_DEADLINE, SOON, Deadline
 from cluster.messages import Join, Peer
 
 MEASURE_EVERY_MS = 50
@@ -62,10 +63,10 @@ class SliceWatcher:
         self._late: dict[Join, _Late] = {}
         """The slices that were late at the last measurement."""
 
-    def tick(self, now_ms: int) -> None:
+    def tick(self, now_ms: int, slept_ms: int = 0) -> None:
         """Advance the clock, and handle expired timeouts."""
         shared = self._shared
-        stalled_ms = now_ms - shared.now_ms
+        stalled_ms = now_ms - shared.now_ms - slept_ms
         if stalled_ms > STALL_MS:
             # The coordinator stalled, so the slices' heartbeats may still be unread.
             for record in shared.records.values():
@@ -94,6 +95,13 @@ class SliceWatcher:
             self._steps.abort(f"{names}: did not start within {shared.settings.start_timeout_ms} ms")
         self._leavers.disconnect_late()
 
+    def deadline_ms(self) -> Deadline:
+        """Return when the first slice becomes late. From then on, each tick measures it and checks its timeout."""
+        records = self._shared.records.values()
+        if any(not one.connected or one.former_peers for one in records):
+            return SOON
+        return min((one.heard_ms + LATE_MS for one in records), default=NO_DEADLINE)
+
     def _discount_runnable_time(self) -> None:
         """Shorten each late slice's silence by its recent use of or wait for a core. It stays late, and is measured."""
         late_ms = self._shared.now_ms - LATE_MS
@@ -106,11 +114,6 @@ class SliceWatcher:
                 total_ms = waited_ms + min(cpu_ms, former.cpu_cap_ms)
                 self._late[record.join] = former._replace(runnable_ms=total_ms)
                 record.heard_ms = min(record.heard_ms + max(total_ms - former.runnable_ms, 0), late_ms)
-
-    def is_timeout_near(self) -> bool:
-        """Return whether a slice will count as dead within half a second, unless it sends a heartbeat."""
-        shared = self._shared
-        return any(shared.now_ms - record.heard_ms > shared.lost_ms - 500 for record in shared.records.values())
 
     def lane_changed(self, peer: Peer, *, up: bool) -> None:
         """Record that the coordinator's link (lane) to a broker process is up or down."""

@@ -45,6 +45,7 @@ from cluster.exit_point.settlement import Settlement, settled_before
 from cluster.exit_point.shares import BatchShare, combined
 from cluster.exit_point.written import Written
 from cluster.helpers import fast_paths
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -216,6 +217,9 @@ class ExitPoint:
             self._report_clock()
         out, self._out = self._out, []
         return out
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._gathered)
 
     def _received(self, peer: Peer, message: Message) -> None:
         handover = self._handover

@@ -1,6 +1,7 @@
 """Small helpers that several packages share.
 
     clock           a wall clock that ignores temporary jumps
+    deadlines       when a state machine needs its next Tick
     duration        parses durations
     units           the units of settings: durations, sizes and percentages
     timestamps      parses and formats timestamps

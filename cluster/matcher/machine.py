@@ -31,6 +31,7 @@ import msgspec
 
 from cluster.config import Config
 from cluster.helpers import fast_paths
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.helpers.part_budget import PartBudget
 from cluster.index import BatchLimits, DecodedBatch, Index, ReusableBuffer, answer, joined
 from cluster.matcher.divided import DividedSubscriptions
@@ -122,6 +123,7 @@ class Matcher:
         self._leftovers = Leftovers()
         self._pace = BackgroundPace()
         self._recovered = 0  # epoch of the last Recover; earlier messages are discarded
+        self._is_folding = False  # whether the index has maintenance left for the next Tick
         self._measured_version: tuple[int, ...] = ()  # of the index, when `_index_bytes` was measured
         self._index_bytes = 0
         self._out: list[Instruction] = []
@@ -139,11 +141,14 @@ class Matcher:
             self._received(event.peer, event.message)
         elif type(event) is Tick:
             self.recent_attributes.tick()
-            self.index.fold()
+            self._is_folding = self.index.fold()
         elif type(event) is Timed:
             self._budget.timed(event.spent_ns)
         out, self._out = self._out, []
         return out
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._is_folding)
 
     def gauges(self) -> dict[str, int]:
         # Measuring the index takes longer than the rest of a heartbeat, so it is repeated only after a change.

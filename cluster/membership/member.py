@@ -18,6 +18,7 @@ from cluster.access_point.machine import AccessPoint
 from cluster.config import Config
 from cluster.exit_point.machine import ExitPoint
 from cluster.health.paths import EVICTED_GAUGE, LANE_DOWN_GAUGE
+from cluster.helpers.deadlines import BEAT_MS, NO_DEADLINE, SOON, Deadline, on_beat
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -47,6 +48,7 @@ from cluster.messages import (
     Received,
     Recover,
     Retire,
+    RoundEnded,
     Send,
     Tick,
 )
@@ -63,7 +65,7 @@ DOWNSTREAM = {
 }
 """The next layer on the data path, to which each layer opens its bidirectional links (lanes)."""
 
-OF_MEMBERSHIP = frozenset({Abort, Evict, Gone, Install, Recover, Prepare, Retire, LaneUp, LaneDown, Flushed, Tick})
+OF_MEMBERSHIP = frozenset({Abort, Evict, Gone, Install, Recover, Prepare, Retire, LaneUp, LaneDown, Flushed})
 """The messages and events that `SliceMember` handles, in addition to or instead of the layer's state machine."""
 DOWN_MS = 500
 """A lane is reported when it has been down for this long, which exceeds the time that connecting takes."""
@@ -73,6 +75,8 @@ class StateMachine(Protocol):
     def handle(self, event: Event) -> list[Instruction]:
         """Handle one event and return the resulting instructions, in order."""
         ...
+
+    def deadline_ms(self) -> Deadline: ...
 
     def gauges(self) -> dict[str, int]: ...
 
@@ -124,6 +128,10 @@ class SliceMember:
         """Returns what only the hosting process knows, given the time and the other gauges of a heartbeat."""
         self._heartbeat_ms = config.timing.role_heartbeat_ms
         self._heartbeat_sent_ms: int | None = None
+        self.slept_ms = 0
+        """How long the process has slept since its last heartbeat. If it has, the next one waits for the beat."""
+        self._has_input = False  # since the last Tick
+        self._busy_ticks = 0  # how many Ticks in a row have followed input, without a sleep between them
         self._view: View | None = None
         self._next: View | None = None
         self._up: set[Peer] = set()  # the peers whose lane is connected
@@ -139,6 +147,11 @@ class SliceMember:
         self._is_evicted = False
 
     def handle(self, event: Event) -> list[Instruction]:
+        if type(event) is RoundEnded:
+            return self.machine.handle(event)
+        if type(event) is Tick:
+            return self._tick(event)
+        self._has_input = True
         if type(event.message if type(event) is Received else event) not in OF_MEMBERSHIP:
             return self.machine.handle(event)  # the data path avoids the slow match statement below
         if isinstance(event, Received) and isinstance(event.message, Gone):
@@ -153,13 +166,6 @@ class SliceMember:
         # Apart from these two, the layer's state machine sees every event too, and sees it first.
         out = self.machine.handle(event)
         match event:
-            case Tick(now_ms) if self._joined:
-                if self._heartbeat_sent_ms is None or now_ms - self._heartbeat_sent_ms >= self._heartbeat_ms:
-                    self._heartbeat_sent_ms = now_ms
-                    gauges = self.machine.gauges() | self._path_gauges(now_ms)
-                    out = [*out, Send(COORDINATOR_PEER, Heartbeat(gauges | self.host_gauges(now_ms, gauges)))]
-                if self.measures is not None and self.measures.due(now_ms):
-                    out = [*out, Send(COORDINATOR_PEER, self.measures.report(self.gauges(), now_ms))]
             case LaneUp(peer):
                 self._up.add(peer)
                 self._down.pop(peer, None)
@@ -200,6 +206,35 @@ class SliceMember:
                 self._left = True
                 return [*out, Send(COORDINATOR_PEER, Left())]
         return out
+
+    def _tick(self, tick: Tick) -> list[Instruction]:
+        out, now_ms = self.machine.handle(tick), tick.now_ms
+        self._busy_ticks = (1 if tick.slept_ms else self._busy_ticks + 1) if self._has_input else 0
+        self._has_input = False
+        self.slept_ms += tick.slept_ms
+        if not self._joined:
+            return out
+        if now_ms >= self._heartbeat_due_ms(is_sleeping=self.slept_ms > 0):
+            gauges = self.machine.gauges() | self._path_gauges(now_ms)
+            out = [*out, Send(COORDINATOR_PEER, Heartbeat(gauges | self.host_gauges(now_ms, gauges)))]
+            self._heartbeat_sent_ms, self.slept_ms = now_ms, 0
+        if self.measures is not None and self.measures.due(now_ms):
+            out = [*out, Send(COORDINATOR_PEER, self.measures.report(self.gauges(), now_ms))]
+        return out
+
+    def _heartbeat_due_ms(self, *, is_sleeping: bool) -> Deadline:
+        if self._heartbeat_sent_ms is None:
+            return SOON
+        if is_sleeping and self._heartbeat_ms <= BEAT_MS:
+            return on_beat(self._heartbeat_sent_ms + BEAT_MS)
+        return self._heartbeat_sent_ms + self._heartbeat_ms
+
+    def deadline_ms(self) -> Deadline:
+        """Return when the next Tick is due. Under a stream of input, the state machine is not even asked."""
+        if self._has_input or self._busy_ticks > 1 or not self._joined or self._missing:
+            return SOON
+        report_ms = NO_DEADLINE if self.measures is None else self.measures.due_ms
+        return min(self._heartbeat_due_ms(is_sleeping=True), report_ms, self.machine.deadline_ms())
 
     def is_member(self, peer: Peer, incarnation: int) -> bool:
         """Return whether this incarnation of a slice is in the current or the next view."""

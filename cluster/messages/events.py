@@ -135,7 +135,7 @@ class ClientFree(NamedTuple):
 
 
 class Tick(NamedTuple):
-    """A timer event, about every 50 ms, with the time on a monotonic clock.
+    """A timer event with the time on a monotonic clock. `helpers/deadlines.py` says when it comes.
 
     A process knows the time before its first event, because `SliceMember` and `Coordinator` cannot be created without
     it. The clock's origin is arbitrary and differs between processes, so 0 means neither "never" nor "long ago".
@@ -154,6 +154,8 @@ class Tick(NamedTuple):
     unread_us: int = 0  # the longest of these waits
     is_busy: bool = False  # whether a connection point's process has lately worked for more than half of the time
     is_first: bool = False  # whether this tick starts the clock, so that no time has passed
+    slept_ms: int = 0
+    """How much of the time since the previous tick the process has slept, because no deadline was near."""
 
 
 class RoundEnded(NamedTuple):

@@ -12,6 +12,7 @@ from operator import itemgetter
 
 import numpy as np
 
+from cluster.helpers.deadlines import BEAT_MS, SOON, Deadline, on_beat
 from cluster.messages import (
     Batch,
     ClientBytes,
@@ -47,7 +48,7 @@ class Measures:
 
     def __init__(self, layer: str, interval_ms: int) -> None:
         self.interval_ms = interval_ms
-        self._reported_ms: int | None = None
+        self.due_ms: Deadline = SOON  # of the next report
         self._delay, self._age, self._match, self._subscribe_ack = (
             Histogram(metric.buckets) if layer in metric.layers else None
             for metric in (DELAY, AGE, MATCH, SUBSCRIBE_ACK)
@@ -170,7 +171,7 @@ class Measures:
 
     def due(self, now_ms: int) -> bool:
         """Return whether the next metric report is due."""
-        return self._reported_ms is None or now_ms - self._reported_ms >= self.interval_ms
+        return now_ms >= self.due_ms
 
     # Reports
 
@@ -199,7 +200,8 @@ class Measures:
 
     def report(self, gauges: dict[str, int], now_ms: int) -> Report:
         """Build the report for the interval that ends now, and start the next interval."""
-        self._reported_ms = now_ms
+        due_ms = now_ms + self.interval_ms
+        self.due_ms = due_ms if self.interval_ms % (2 * BEAT_MS) else on_beat(due_ms)
         match_ns, self._match_ns = self._match_ns, None
         spread = None if match_ns is None else (round(match_ns[0]), round(match_ns[1]))
         busiest = [] if self.busiest is None else self.busiest.top()

@@ -28,6 +28,7 @@ from typing import Final, cast
 import msgspec
 
 from cluster.helpers import fast_paths
+from cluster.helpers.deadlines import NO_DEADLINE, SOON, Deadline
 from cluster.helpers.empty import NO_DEQUE
 from cluster.language.tree import Tree
 from cluster.mqtt import link as link_limits
@@ -563,6 +564,17 @@ class MqttConnection:
             self.link.end(f"silent for 1.5 times its keep-alive of {keep_alive} s")
         elif self._reader.pending and silent_ms > self._settings.partial_packet_ms:
             self.link.end(f"silent for {self._settings.partial_packet_ms} ms in the middle of a packet")
+
+    def deadline_ms(self) -> Deadline:
+        """Return when `tick` or `watch_window` has something to do."""
+        if self._silent_since is None:
+            return SOON
+        keep_alive = self.login.connect.keep_alive if self.login.connect is not None and self.login.is_in else 0
+        silence_ms = min(
+            _SILENCE_MS_PER_KEEP_ALIVE_S * keep_alive or NO_DEADLINE,
+            self._settings.partial_packet_ms if self._reader.pending else NO_DEADLINE,
+        )
+        return min(self._silent_since.now_ms + silence_ms + 1, self._exchanges.deadline_ms())
 
     def watch_window(self, now_ms: int, *, has_backlog: bool) -> bool:
         """Call `Exchanges.watch_window`, unless a move keeps the client's acknowledgements from being handled."""

@@ -37,6 +37,7 @@ import msgspec
 import numpy as np
 
 from cluster.helpers import fast_paths
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST, NO_SET
 from cluster.messages.hand_back import SharedMessage
 from cluster.mqtt.encoding import encode, encode_publish_head
@@ -186,6 +187,9 @@ class Exchanges:
                 "window full", f"{waiting}; the limits are {limit} ({self.in_flight_max:,}) and flow.flight_bytes"
             )
         return is_full
+
+    def deadline_ms(self) -> Deadline:
+        return self._window_log_ms if self._window_log_ms and self._open else NO_DEADLINE
 
     def relocated(self) -> None:
         """Continue the open exchanges with another connection point, which has not sent their notifications."""

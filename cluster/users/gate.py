@@ -264,6 +264,11 @@ class Gate:
         self._certificate_ends_ms = math.inf
         return True
 
+    def next_expiry_ms(self) -> float:
+        """Return the Unix time at which `take_expired` or `take_expired_certificates` next has something to report."""
+        secret_ms = self._expiries[-1][0] if self._expiries else math.inf
+        return min(secret_ms, self._certificate_ends_ms + EXPIRY_BATCH_MS + 1)
+
     def withdrawn(self, certificate: ClientCertificate | None, now_ms: int) -> LoginRefused | None:
         """Return why a certificate that has passed its handshake would fail one now, or None."""
         if certificate is None:

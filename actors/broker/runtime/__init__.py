@@ -1,7 +1,7 @@
 """Runs a state machine on an event loop, and connects it to its peers.
 
 shell           feeds events to the state machine and executes its instructions
-idling          decides when a process is idle, and may tick less often
+timer           gives a state machine its Ticks, and sleeps until its next deadline
 busy_time       counts the time for which an event loop does not sleep
 pacing          decides from the idle time how long to wait for a batch
 main_thread     lets the main thread of a Ray worker sleep

@@ -72,14 +72,15 @@ class CoordinatorFollower:
     async def _follow(self) -> None:
         was_connected = True
         while not self._shell.is_stopped:
-            if was_connected:
-                await self._shell.active.wait()  # a lost connection is an input, which ends idling
             await asyncio.sleep(LOOKUP_S)
             link = self._shell.lanes.links.get(COORDINATOR_PEER)
             is_connected = link is not None and link.protocol is not None
             if not is_connected and not was_connected:
                 await self._look_up()
             was_connected = is_connected
+            if is_connected:
+                self._shell.lanes.lost.clear()
+                await self._shell.lanes.lost.wait()
 
     async def _look_up(self) -> None:
         try:

@@ -104,5 +104,5 @@ class SliceHost:
         await shell.stop()
         self._flushing.start(shell.clients.flushed())
         # The process lives on, and the shell is part of cycles, which are rarely collected. A matcher's index is large.
-        shell.handler = shell.idling = None
+        shell.handler = shell.timed = None
         shell.companions.clear()

@@ -128,6 +128,8 @@ class Lanes:
         self._muted: dict[Peer, int] = {}  # the highest incarnation of each peer whose messages are discarded
         self.on_refused: Callable[[], None] = lambda: None
         """Called when the coordinator refuses this process, because it is no longer a member of the cluster."""
+        self.lost = asyncio.Event()
+        """Set whenever a lane goes down or is dropped."""
         self._flushing = False  # whether the state machine waits for a Flushed event
         self._tasks = Tasks()
         self.turn_ends_ns: int | None = None
@@ -162,12 +164,10 @@ class Lanes:
             if not link.lane.owes_ack:
                 self.dirty[peer] = self._heard.pop(peer)
 
-    def acknowledge(self) -> None:
-        """Acknowledge all received messages with the next `flush`, without waiting for a tick."""
-        for link in self._heard.values():
-            link.lane.acknowledge()
-        self.dirty |= self._heard
-        self._heard.clear()
+    @property
+    def needs_tick(self) -> bool:
+        """Whether an acknowledgement is owed, or awaited for a Flushed event."""
+        return bool(self._heard) or self._flushing
 
     @property
     def are_direct(self) -> bool:
@@ -319,6 +319,7 @@ class Lanes:
             transport.abort()
 
     def _drop(self, link: PeerLink, reason: str) -> None:
+        self.lost.set()
         self.links.pop(link.peer, None)
         self.dirty.pop(link.peer, None)
         self._heard.pop(link.peer, None)
@@ -459,6 +460,7 @@ class Lanes:
             if not self._owner.is_stopped:
                 self._redial_unconnected(reason)
             return
+        self.lost.set()
         link.protocol = None
         link.lane.disconnect()
         log.debug("%s: lane to %s is down: %s", self._own.peer, link.peer, reason)

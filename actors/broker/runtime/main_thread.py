@@ -11,8 +11,6 @@ import time
 
 AWAKE_S = 0.005
 """How long before the tick that starts its next sleep the main thread wakes up, to pass on the calls that wait."""
-DOZE_S = 0.25
-"""How long the main thread of a busy slice sleeps. Its only actor calls start and stop slices."""
 _SIGNAL = signal.SIGURG
 """Ignored by default, and sent only to processes that ask for out-of-band socket data."""
 
@@ -25,20 +23,18 @@ class MainThread:
         self._until_s = 0.0
 
     def allow_sleep(self) -> None:
-        """Enable `sleep`. Call this on the main thread, which must not be the one that runs the event loop."""
+        """Enable the sleeps. Call this on the main thread, which must not be the one that runs the event loop."""
         self._may_sleep = True
         signal.signal(_SIGNAL, self._on_signal)
 
-    def sleep(self, seconds: float) -> None:
-        """Suspend Ray's main thread without blocking the caller. Has no effect before `allow_sleep` or in a sleep."""
-        if self._may_sleep:
-            self._until_s = time.monotonic() + seconds
-            _thread.interrupt_main(_SIGNAL)
+    def sleep_until_multiple(self, period_s: float) -> None:
+        """Suspend Ray's main thread until just before the next multiple of a period, without blocking the caller.
 
-    def doze(self) -> None:
-        """Start a short sleep, unless a sleep has yet to end."""
-        if self._may_sleep and time.monotonic() > self._until_s:
-            self.sleep(DOZE_S - AWAKE_S)
+        Has no effect before `allow_sleep`, or in a sleep.
+        """
+        if self._may_sleep and (now_s := time.monotonic()) > self._until_s + AWAKE_S:
+            self._until_s = (now_s // period_s + 1) * period_s - AWAKE_S
+            _thread.interrupt_main(_SIGNAL)
 
     def _on_signal(self, *_: object) -> None:
         if not self._is_sleeping:  # handlers nest, and a chain of sleeps would hold up actor calls forever

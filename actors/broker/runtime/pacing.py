@@ -51,6 +51,11 @@ class Pacing:
         self._work_ns = {Pace.SAMPLING: 0.0, Pace.HURRIED: 0.0}  # these two are recent sums
         self._reads = {Pace.SAMPLING: 0.0, Pace.HURRIED: 0.0}
 
+    @property
+    def is_loaded(self) -> bool:
+        """Whether the averages must go on falling, which they do only with each tick."""
+        return self.usually_awake > 0.25
+
     def tick(self, totals: Totals, *, may_hurry: bool) -> int:
         """Choose the pace until the next tick, and return the spare nanoseconds since the previous one."""
         elapsed_ns, work_ns, reads = (now - before for now, before in zip(totals, self._totals, strict=True))

@@ -3,7 +3,7 @@
 No message is timed. Each heartbeat *marks* the end of every queue that is not empty, and a queue's age is that of its
 oldest mark that has not left it. Each heartbeat also sets the process's *pace*, which decides what is measured:
 
-    suspended   the slice is not active, so a late heartbeat is expected
+    suspended   the slice has slept for most of the time, so a late heartbeat is expected
     prompt      each socket is read at once, unless the gathering of input is saturated
     slow        the heartbeat was over SLOW_TURN_MS late: sockets are sampled, and subscribers' queues begin to count
     starved     the process has waited for a core for half of the time: like slow, and reported as STARVED_GAUGE
@@ -25,6 +25,7 @@ from actors.broker.listener.socket_state import input_counts
 from actors.broker.runtime.node import waited_for_core_ns
 from actors.broker.runtime.shell import Shell
 from cluster.health.verdict import LATE_S, STARVED_GAUGE, WAIT_GAUGE
+from cluster.helpers.deadlines import BEAT_MS
 from cluster.membership.member import SliceMember
 from cluster.messages import COORDINATOR_PEER, STORE_UNAVAILABLE
 from cluster.messages.reports import ReadingsWait
@@ -82,13 +83,16 @@ class QueueAges:
         return gauges | ({STARVED_GAUGE: 1} if self._pace == "starved" else {})
 
     def _update_pace(self, elapsed_ms: int) -> None:
-        before_ns, self._core_wait_ns = self._core_wait_ns, waited_for_core_ns() if self._shell.active.is_set() else 0
-        if not self._shell.active.is_set():
+        slept_ms = self._role.slept_ms
+        is_suspended = 2 * slept_ms > elapsed_ms
+        before_ns, self._core_wait_ns = self._core_wait_ns, 0 if is_suspended else waited_for_core_ns()
+        if is_suspended:
             self._pace = "suspended"
         elif 0 < before_ns < self._core_wait_ns - 500_000 * elapsed_ms:
             self._pace = "starved"
         else:
-            self._pace = "slow" if elapsed_ms - self._heartbeat_ms > SLOW_TURN_MS else "prompt"
+            expected_ms = max(self._heartbeat_ms, BEAT_MS if slept_ms else 0)
+            self._pace = "slow" if elapsed_ms - expected_ms > SLOW_TURN_MS else "prompt"
 
     def _age_ms(self, queue: object, mark: Any, is_queued: Callable[[Any], bool]) -> int:
         """Mark the end of a queue that is not empty, and return the queue's age."""

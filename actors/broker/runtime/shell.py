@@ -16,11 +16,10 @@ bypass that queue.
 import asyncio
 import contextlib
 import logging
-import math
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, Protocol
@@ -32,17 +31,17 @@ from actors.broker.process.garbage import collect_if_due
 from actors.broker.process.logs import AUDIT
 from actors.broker.runtime.busy_time import busy_time
 from actors.broker.runtime.filter_worker import Worker
-from actors.broker.runtime.idling import IDLE_AFTER_NS, TICKS_PER_ACK, Idling, is_measurement, is_passing, is_routine
 from actors.broker.runtime.lanes import TURN_NS, Lanes
 from actors.broker.runtime.local_lanes import LocalLanes
-from actors.broker.runtime.main_thread import AWAKE_S, main_thread
 from actors.broker.runtime.node import busy_cores, resident_bytes, waited_for_core_ns
 from actors.broker.runtime.pacing import Pacing, Totals
 from actors.broker.runtime.performers import Closing, Supervisor
+from actors.broker.runtime.timer import Timer, monotonic_ms
 from actors.broker.runtime.transport import Identity
 from actors.broker.storage.database import Fenced
 from actors.broker.storage.waiting import RETRY_S, StoreWait, must_wait
 from cluster.config import LaneSettings
+from cluster.helpers.deadlines import BEAT_MS, SOON, Deadline, HasDeadline
 from cluster.helpers.part_budget import PART_NS
 from cluster.messages import (
     COORDINATOR,
@@ -112,7 +111,6 @@ if TYPE_CHECKING:
     from actors.broker.storage.output_writer import OutputWriter
     from actors.broker.storage.session_writer import Writer
 
-TICK_S = 0.05
 TICK_OVERDUE_NS = 200_000_000
 """How long after the last tick a client event triggers the next one, without waiting for the timer."""
 IDLE_NS = 200_000
@@ -130,10 +128,14 @@ ACKS_PER_REPORT = 5
 
 Each one provides a sample of the link's backlog. Otherwise the link acknowledges every ACK_EVERY_MS.
 """
+USAGE_MS = 20
+"""The slices of one process that report within this time share one reading of its memory and its cores."""
+HOUSEKEEPING_MS = 1100
+"""The longest time between two calls of `_keep_house`. A coordinator delays acknowledgements, which wake slices."""
 STALL_NS = 1_000_000_000
 """A gap between two events that is longer than this counts as a stall of the process.
 
-Timer ticks are events too, so the process must have been suspended, swapped out or blocked.
+A planned sleep does not count, so the process must have been suspended, swapped out or blocked.
 """
 REST_NS_MIN = 1_000_000
 """Minimum pause between two steps of background work. uvloop would round a shorter one down to none."""
@@ -149,6 +151,11 @@ class Handler(Protocol):
     """A state machine, or a wrapper around one."""
 
     def handle(self, event: Event) -> list[Instruction]: ...
+
+
+@lru_cache(maxsize=1)
+def _usage(_period: int, *, with_node: bool) -> tuple[int, tuple[int, float] | None]:
+    return resident_bytes(), busy_cores() if with_node else None
 
 
 def _needs_no_disk(instruction: Instruction) -> bool:
@@ -224,13 +231,11 @@ class Shell:
         self._is_marking = False  # whether `_mark_turn` is scheduled
         self._ticked_ns = perf_counter_ns()  # the time of the last Tick
         self._handled_ns = self._ticked_ns  # the time of the last event of any kind, to detect stalls
-        self._input_ns = self._ticked_ns  # the time of the last event that was not routine, to detect idleness
-        self.idling: Idling | None = None
-        """How this process ticks while it is idle, or None if it always ticks every TICK_S."""
-        self._idle_ticks = 0  # how many ticks in a row have found the process idle
-        self.active = asyncio.Event()
-        """An event that is cleared while the process is idle. Polling tasks wait for it, to save wake-ups."""
-        self.active.set()
+        self.timed: HasDeadline | None = None
+        """Reports the handler's next deadline. Without it, the process never sleeps."""
+        self._timer = Timer(self._tick)
+        self._has_woken = False  # whether input has ended a sleep in this turn, whose end must set the timer
+        self._kept_house_ms = 0
         self._is_coordinator = own.layer == COORDINATOR
         self._serves_clients = client_address is not None
         self._pacing = Pacing(self._totals()) if self._serves_clients else None
@@ -239,7 +244,6 @@ class Shell:
         self._step_ns = 0  # how long the step before the last such pause took
         self._waited_ns = 0  # the value of `waited_for_core_ns` at the last such pause
         self.is_stopped = self._is_closed = False  # a failure stops the shell, but only `stop` closes it
-        self._ticker: asyncio.TimerHandle | None = None
 
     # Lifecycle ---------------------------------------------------------------------------------------------------
 
@@ -247,7 +251,7 @@ class Shell:
         """Listen for peers on this port (0 for any free port), start the tick timer, and return the port number."""
         bound = await self.lanes.listen(host, port, settings)
         self._handled_ns = perf_counter_ns()
-        self._ticker = self._loop.call_later(TICK_S, self._tick)
+        self._timer.set(SOON)
         return bound
 
     def post(self, event: Event) -> None:
@@ -272,11 +276,15 @@ class Shell:
         """Execute instructions that no event triggered, such as those at startup, and flush the output."""
         self._execute(instructions)
         self._flush()
+        if self._timer.is_asleep or self._has_woken:
+            self._set_timer(SOON)
         if self._handover.due:
             self._handover.run_soon()
 
     def act(self, work: Callable[[], Iterable[Instruction]]) -> None:
         """Run `work`, a direct call to the state machine, and execute the instructions it returns. Errors are fatal."""
+        if self._timer.is_asleep:
+            self._wake()
         try:
             self.perform(work())
         except Exception as error:
@@ -288,8 +296,7 @@ class Shell:
             return
         self._flush()
         self.is_stopped = self._is_closed = True
-        if self._ticker is not None:
-            self._ticker.cancel()
+        self._timer.cancel()
         self._handover.between_steps.pop(self._own, None)
         self.clients.close()
         self.lanes.close()
@@ -322,24 +329,16 @@ class Shell:
         idle_ns, self._handled_ns = began_ns - self._handled_ns, began_ns
         if self.is_stopped or self.handler is None:
             return
-        if idle_ns > STALL_NS and self._ticker is not None:  # report the stall before the event
+        if idle_ns > STALL_NS and self._timer.has_started:  # report the stall before the event
             self.handle(Tick(time.monotonic_ns() // 1_000_000, idle_ns // 1_000_000, time.time_ns() // 1000), began_ns)
             if type(event) is not Tick:
                 self.handle(event, began_ns, decoding_ns)
             self._handled_ns = perf_counter_ns()  # a slow reaction to a stall must not count as the next stall
             return
-        if type(event) is not Tick and not (self._is_coordinator and is_routine(event)):
-            if not self._idle_ticks:
-                self._input_ns = began_ns
-            elif is_passing(self._own.layer, event):
-                self.lanes.acknowledge()  # the sender would report the wait for an idle tick as a backlog
-            else:
-                input_ns = self._input_ns
-                self._end_idling()
-                self.handle(event, perf_counter_ns(), decoding_ns)
-                if is_measurement(event):  # it must not keep the process active for IDLE_AFTER_NS
-                    self._input_ns = input_ns
-                return
+        if self._timer.is_asleep and type(event) is not Tick:
+            self._wake()
+            self.handle(event, perf_counter_ns(), decoding_ns)
+            return
         try:
             instructions = self.handler.handle(event)
             if instructions:
@@ -396,7 +395,7 @@ class Shell:
         uvloop runs no timers for seconds while thousands of sockets are readable or closing. Without ticks there are no
         heartbeats, and the coordinator would declare this process dead.
         """
-        if perf_counter_ns() - self._ticked_ns > TICK_OVERDUE_NS:
+        if perf_counter_ns() - self._ticked_ns - 1_000_000 * self._timer.slept_ms(monotonic_ms()) > TICK_OVERDUE_NS:
             self._handover.begin_turn()  # the event loop would do that only after the reads
             was_reading, self._is_reading = self._is_reading, True
             for inbox in list(self._handover.inboxes.values()):
@@ -420,8 +419,7 @@ class Shell:
 
     def tick_now(self) -> None:
         """Tick and flush without waiting for the timer."""
-        if self._ticker is not None and not self.is_stopped:
-            self._ticker.cancel()
+        if self._timer.has_started and not self.is_stopped:
             self._tick()
             if self._drain_due:  # the event loop would run it only after the reads
                 self._drain()
@@ -461,6 +459,8 @@ class Shell:
             self.measures.useful_ns += now_ns - began_ns
         if self._waits is not None and self._waits.acknowledged:
             self._waits.flushed(time.time_ns() // 1000)
+        if self._has_woken:
+            self._set_timer(self._deadline_ms())
 
     def _turn_us(self) -> int:
         """Return the work since the poll before the latest one, which a client's bytes may just have missed."""
@@ -638,18 +638,43 @@ class Shell:
         if not self._postponed and not self.is_stopped:
             self.store_wait.end()
 
-    def _end_idling(self) -> None:
-        """Return to the normal tick interval.
+    def _wake(self) -> None:
+        """End a sleep before input. Connection points and the coordinator count from the last Tick, so they get one."""
+        self._timer.wake()
+        self._has_woken = True
+        if (self._serves_clients or self._is_coordinator) and self._timer.is_clock_stale:
+            now_ms = self._advance_clock()
+            if self._is_coordinator and now_ms > self._kept_house_ms + HOUSEKEEPING_MS - BEAT_MS // 2:
+                self._keep_house(now_ms)  # heartbeats wake a quiet coordinator before its timer does
+                collect_if_due(is_idle=False)
 
-        A connection point gets a Tick before the input, because its deadlines count from the last Tick.
-        """
-        assert self._ticker is not None, "only a tick finds the process idle"
-        self._idle_ticks = 0
-        self.active.set()
-        self._ticker.cancel()
-        self._ticker = self._loop.call_later(TICK_S, self._tick)
-        if self._serves_clients:
-            self._advance_clock()
+    def _keep_house(self, now_ms: int) -> None:
+        self._kept_house_ms = now_ms
+        self.lanes.tick(now_ms)
+        self.store_wait.watch()
+
+    def _deadline_ms(self) -> Deadline:
+        """Return when the state machine or this shell needs the next Tick."""
+        is_pacing = self._pacing is not None and (self._pacing.pace is not Pace.NORMAL or self._pacing.is_loaded)
+        if self.timed is None or is_pacing or self._resting:
+            return SOON
+        if self.lanes.needs_tick and not self._is_coordinator:
+            return SOON
+        try:
+            deadline_ms = self.timed.deadline_ms()
+        except Exception as error:
+            self._fail(error)
+            return SOON
+        return min(deadline_ms, self._kept_house_ms + HOUSEKEEPING_MS)
+
+    def _set_timer(self, deadline_ms: Deadline) -> None:
+        self._has_woken = False
+        if self.is_stopped:
+            return
+        if sleep_ms := self._timer.set(deadline_ms, is_shared=len(self._handover.inboxes) > 1):
+            self._handled_ns = perf_counter_ns() + 1_000_000 * sleep_ms  # a sleep is no part of a stall
+        if self.timed is not None:
+            self._timer.rest_main_thread(is_coordinator=self._is_coordinator)
 
     def _advance_clock(self) -> int:
         """Send the state machine a Tick, and return the monotonic time of that Tick in milliseconds."""
@@ -659,24 +684,25 @@ class Shell:
             busy_time().update(self.measures)
             if self._waits is not None:
                 self._waits.sample(time.time_ns() // 1000, 1000 * self.measures.interval_ms)
-            self.measures.saw(self.lanes.backlogs(), resident_bytes(), time.process_time_ns() // 1000, busy_cores())
+            resident, node = _usage(now_ms // USAGE_MS, with_node=not self._is_coordinator)
+            self.measures.saw(self.lanes.backlogs(), resident, time.process_time_ns() // 1000, node)
         now_us, backlog = time.time_ns() // 1000, self.clients.gathering.backlog
         is_busy = self._pacing is not None and self._pacing.usually_awake > 0.5
-        self.handle(Tick(now_ms, 0, now_us, len(backlog.reads), backlog.wait_us(now_us), is_busy), perf_counter_ns())
+        slept_ms = self._timer.take_slept_ms(now_ms)
+        tick = Tick(now_ms, 0, now_us, len(backlog.reads), backlog.wait_us(now_us), is_busy, slept_ms=slept_ms)
+        self.handle(tick, perf_counter_ns())
         return now_ms
 
     def _totals(self) -> Totals:
         return Totals(perf_counter_ns(), busy_time().awake_ns(), self.clients.gathering.reads)
 
     def _tick(self) -> None:
-        idle_ticks, self._idle_ticks = self._idle_ticks, 0
-        self.store_wait.watch()
+        has_slept, self._has_woken = self._timer.is_asleep, False
+        self._timer.wake()
         if (pacing := self._pacing) is not None:
             busy_time().spare_ns += pacing.tick(self._totals(), may_hurry=self.may_hurry and self.lanes.are_direct)
             self.clients.gathering.pace = pacing.pace
-        now_ms = self._advance_clock()
-        if not idle_ticks % TICKS_PER_ACK:
-            self.lanes.tick(now_ms)
+        self._keep_house(self._advance_clock())
         if self._drain_due:
             self._flush()
         else:
@@ -684,20 +710,8 @@ class Shell:
         self.lanes.see_flushed()
         if self.is_stopped:
             return
-        tick_s, idling = TICK_S, self.idling
-        if len(self._handover.inboxes) > 1:  # the slices of one event loop tick together, and so wake it up once
-            tick_s -= math.remainder(time.monotonic(), TICK_S)
-        if idling is not None and self._ticked_ns - self._input_ns > IDLE_AFTER_NS and not idling.needs_ticks():
-            tick_s, self._idle_ticks = idling.delay_s(time.monotonic()), idle_ticks + 1
-            self._handled_ns += round((tick_s - TICK_S) * 1e9)  # the longer wait is no part of a stall
-            main_thread.sleep(tick_s - AWAKE_S)
-            self.active.clear()
-        else:
-            if idling is not None and not self._is_coordinator:
-                main_thread.doze()
-            self.active.set()
-        collect_if_due(is_idle=self._serves_clients and not self.active.is_set())
-        self._ticker = self._loop.call_later(tick_s, self._tick)
+        self._set_timer(SOON if self._drain_due else self._deadline_ms())
+        collect_if_due(is_idle=self._serves_clients and has_slept and self._timer.is_asleep)
 
     def _flush_if_running(self) -> None:
         if not self.is_stopped:

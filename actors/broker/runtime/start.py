@@ -26,7 +26,6 @@ from actors.broker.monitoring.discovery import TargetsFile, targets_document
 from actors.broker.monitoring.exporter import Exporter
 from actors.broker.runtime.file_watch import FileWatch, NeededFiles, slice_files
 from actors.broker.runtime.following import CoordinatorFollower
-from actors.broker.runtime.idling import COORDINATOR_TICK_S, SLICE_TICK_S, Idling, is_routine, may_idle
 from actors.broker.runtime.lane_sockets import certificate_gauges
 from actors.broker.runtime.local_lanes import LocalLanes
 from actors.broker.runtime.login_files import LoginFiles
@@ -35,6 +34,7 @@ from actors.broker.runtime.past_worker import PastWorker
 from actors.broker.runtime.performers import Supervisor
 from actors.broker.runtime.queue_ages import QueueAges
 from actors.broker.runtime.shell import Shell
+from actors.broker.runtime.timer import may_sleep
 from actors.broker.runtime.transport import Identity
 from actors.broker.storage.damage import storage_faults
 from actors.broker.storage.lease import find_coordinator, run_id
@@ -45,7 +45,9 @@ from cluster.config.mqtt_limits import mqtt_limits
 from cluster.config.ports import MQTT_PORT, why_unavailable
 from cluster.config.sections import MAX_SLOTS
 from cluster.coordinator.records import STALL_MS, State
+from cluster.coordinator.routine import is_routine
 from cluster.health.verdict import FILE_GAUGE, LOCKOUT_GAUGE, NO_CERTIFICATE_GAUGE
+from cluster.helpers.deadlines import SOON, Deadline
 from cluster.helpers.loopback import EVERYWHERE, is_loopback
 from cluster.helpers.resources import usable_memory
 from cluster.membership.member import SliceMember, StateMachine, make_machine
@@ -104,7 +106,7 @@ class Clocked:
     def __init__(self, machine: Coordinator, measures: Measures | None = None) -> None:
         self._machine = machine
         self._measures = measures
-        self._now_ms = 0  # the time of the last Tick that was inserted before an event
+        self._now_ms = 0  # the time of the last Tick, which may have been inserted before an event
         self._timer_ms = time.monotonic_ns() // 1_000_000  # the time of the timer's last Tick
         self._measured_ms, self._useful_ns = self._timer_ms, 0  # at the last load sample
         self._frozen_at_ms = 0
@@ -129,6 +131,7 @@ class Clocked:
         if isinstance(event, Tick):
             tick = event._replace(now_ms=event.now_ms - self._behind_ms)
             elapsed_ms, self._timer_ms = max(tick.now_ms - self._timer_ms, 0), tick.now_ms
+            self._now_ms = tick.now_ms
             self.ticked()
             if self.waiting.cause:
                 return self._machine.health.waits.paused(
@@ -143,6 +146,9 @@ class Clocked:
             return self._machine.handle(event)
         self._now_ms = now_ms
         return [*self._machine.handle(Tick(now_ms)), *self._machine.handle(event)]
+
+    def deadline_ms(self) -> Deadline:
+        return SOON if self.waiting.cause else self._machine.deadline_ms() + self._behind_ms
 
 
 async def close_clients(coordinator: Coordinator, shell: Shell) -> None:
@@ -176,7 +182,7 @@ async def start_coordinator(
         config: Provides the metrics settings and the data directory. None disables metrics.
         more: Returns additional metrics to serve, such as the autoscaler's.
         service_files: Returns the files that the cluster's services need on this machine.
-        ticked: Called at each tick. A timer of its own would wake an idle coordinator more often.
+        ticked: Called at each tick. A timer of its own would wake a sleeping coordinator more often.
 
     Raises:
         OSError: `host` is not a local address. Errors from the first disk write also propagate.
@@ -210,8 +216,8 @@ async def start_coordinator(
         )
         shell.companions.append(files)
         machine.health.unusable_files = lambda: files.errors
-    if config is not None and may_idle(config):
-        shell.idling = Idling(COORDINATOR_TICK_S, machine.needs_ticks)
+    if config is not None and may_sleep(config):
+        shell.timed = clocked
     shell.perform(machine.start(token_hex(4), time.time_ns() // 1000))
     return shell, address
 
@@ -367,8 +373,8 @@ async def start_role(
     role = SliceMember(peer, join, machine, config, measures, now=now)
     _extend_heartbeats(role, shell, point, config)
     shell.handler = role
-    if may_idle(config):
-        shell.idling = Idling(SLICE_TICK_S, getattr(machine, "needs_ticks", lambda: False))
+    if may_sleep(config):
+        shell.timed = role
     if serves_clients and config.store.url is not None:
         from actors.broker.runtime.confirming import fence_in
 

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import EXIT_POINT, ClockSynced, Peer, Send, Stamp, SyncClock
 from cluster.view import View
 
@@ -115,6 +116,9 @@ class ClockSync:
             self._unanswered &= self._exit_points()
             self._step()
             self._run_due()
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._request is not None)
 
     def _exit_points(self) -> set[Peer]:
         """Return the exit points that can have rows of the present epochs. A new one has none before its lane is up."""

@@ -25,6 +25,7 @@ from cluster.connection_point.state.records import Connection, Refusal, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.state.traces import Traces, describe, trace_event
 from cluster.health.verdict import OPEN_FILES
+from cluster.helpers.deadlines import NO_DEADLINE, SOON, Deadline, next_multiple, soon_if
 from cluster.messages import ClientCertificate
 from cluster.messages.ids import SESSION_MASK
 from cluster.quota import may_take
@@ -384,3 +385,23 @@ class Connections:
                 has_deadline = connection.ends_ms is not None or connection.full_ms is not None or session.holds
                 if connection.is_translated and not has_deadline:
                     self._sweep.rest(connection.number)
+
+    def deadline_ms(self) -> Deadline:
+        return min(
+            soon_if(self._removed or self._table.holding),
+            self.refusal_log.deadline_ms(),
+            self.loss_log.deadline_ms(),
+            self.traces.deadline_ms(),
+            self._sweep.deadline_ms(self._clock.now_ms, self._deadline_of),
+        )
+
+    def _deadline_of(self, connection: Connection) -> Deadline:
+        session = connection.session
+        if session is None or session.holds or connection.partial_ms is not None or connection.full_ms is not None:
+            return SOON
+        ping_ms = self.ping_ms if connection.endpoint.is_pinged_often else self._timing.client_heartbeat_ms
+        return min(
+            next_multiple(connection.checked_ms, ping_ms),
+            NO_DEADLINE if connection.ends_ms is None else connection.ends_ms,
+            NO_DEADLINE if connection.is_translated else connection.heard_ms + self.silence_ms + 1,
+        )

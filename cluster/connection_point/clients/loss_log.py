@@ -8,6 +8,7 @@ from collections import Counter, defaultdict
 from cluster.connection_point.clients.refusal_log import NAME_MAX, PERIOD_MS
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.messages import Log
 
 DROPPED = "messages dropped"
@@ -45,6 +46,9 @@ class LossLog:
     def tick(self) -> None:
         if self._known and self._clock.now_ms - self._period_ms >= PERIOD_MS:
             self.flush()
+
+    def deadline_ms(self) -> Deadline:
+        return self._period_ms + PERIOD_MS if self._known else NO_DEADLINE
 
     def flush(self) -> None:
         """Log the summaries, and start a new period."""

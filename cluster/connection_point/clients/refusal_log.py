@@ -4,6 +4,7 @@ from collections import Counter
 
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.messages import Log
 
 LINES_PER_S = 10
@@ -56,3 +57,6 @@ class RefusalLog:
             if self._omitted:
                 self._out.append(Log(f"{self._omitted} more refusals were not logged, to limit the rate of lines"))
                 self._omitted = 0
+
+    def deadline_ms(self) -> Deadline:
+        return self._period_ms + PERIOD_MS if self._omitted else NO_DEADLINE

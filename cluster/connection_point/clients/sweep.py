@@ -4,13 +4,17 @@ Visiting 10,000 connections at once would stall publications for 10 to 50 ms. Vi
 % of a core, so an entry without a near deadline can rest: it is skipped for several passes.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import filterfalse
 from typing import Final
+
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 
 PASS_MS: Final = 1000
 BATCH_MIN: Final = 64
 """Minimum number of connections or sessions that the periodic check visits per tick."""
+BATCH_AFTER_SLEEP: Final = 1024
+"""A process does not sleep for so long that the next batch would have more entries to check than this."""
 REST_PASSES: Final = 10
 REST_MS: Final = (REST_PASSES + 2) * PASS_MS
 """The longest time for which an idle connection or session may go without its periodic check."""
@@ -46,6 +50,15 @@ class Sweep[T]:
             entry = self._table.get(key)
             if entry is not None:
                 yield entry
+
+    def deadline_ms(self, now_ms: int, deadline_of: Callable[[T], Deadline]) -> Deadline:
+        """Return when the next batch is due. Only in a table that one batch covers is each entry's deadline met."""
+        table = self._table
+        if len(table) <= BATCH_MIN and self.is_complete:
+            return min((deadline_of(table[key]) for key in table.keys() - self._resting), default=NO_DEADLINE)
+        rest_of_pass = 1 if self.is_complete else 1 - self._visited / len(self._keys)
+        awake = max(len(table) - len(self._resting), 1)
+        return now_ms + self._pass_ms * min(rest_of_pass, BATCH_AFTER_SLEEP / awake)
 
     def rest(self, key: int) -> None:
         """Mark an entry as idle, so that the next passes skip it.

@@ -32,6 +32,7 @@ from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import FilterError, RefusedError
 from cluster.health.verdict import SKIPPED_GAUGE, STALLED_GAUGE, USED_GAUGE
+from cluster.helpers.deadlines import NO_DEADLINE, SOON, Deadline
 from cluster.messages import (
     COORDINATOR_PEER,
     Again,
@@ -184,6 +185,12 @@ class RunningConditions:
                 self._report(endpoint.runner.report)
                 if endpoint.runner.oldest != endpoint.oldest[0]:
                     endpoint.oldest = endpoint.runner.oldest, self._clock.now_ms
+
+    def deadline_ms(self) -> Deadline:
+        if self._is_editing:
+            return SOON
+        has_work = self._endpoints or self._resident_sessions.conditions or self._has_unended or self._is_unconfirmed
+        return self._looked_ms + LOOK_MS if self._version and has_work else NO_DEADLINE
 
     def gauges(self) -> dict[str, int]:
         """Return each condition's skipped readings, and how long none of its waiting results was acknowledged."""

@@ -34,6 +34,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.helpers import fast_paths
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import Again
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire.frames import Bye
@@ -122,6 +123,9 @@ class NotificationWriter:
             elif self._is_report_due(session):
                 del self._unreported[number]
                 self._table.touched[number] = session
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._unreported or (self._budget.lines and self._table.stalled))
 
     def _is_report_due(self, session: Session) -> bool:
         return session.drops_reported_ms is None or self._clock.now_ms - session.drops_reported_ms >= DROP_REPORT_MS

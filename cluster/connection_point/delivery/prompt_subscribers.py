@@ -39,6 +39,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.lag import Lag, Trip
 from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages.ids import SESSION_MASK
 from cluster.mqtt.exchanges import WindowUse
 
@@ -172,6 +173,9 @@ class PromptSubscribers:
             self.received.tick()
         self.holding = {at: one for at, one in self.holding.items() if one.lag and one.lag.holds and at in sessions}
         self._table.touched |= self.holding
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self.holding or self.hurried)
 
     def disconnected(self, connection: Connection) -> None:
         self.awaited.pop(connection.number, None)

@@ -15,6 +15,7 @@ from cluster.connection_point.queue.interface import SessionQueue
 from cluster.connection_point.queue.silent_publishers import PointWatermarks
 from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.users.gate import Gate
 
 PASS_MS: Final = 20_000
@@ -82,6 +83,9 @@ class Deadlines:
             elif now_ms - session.detached_ms > 1000 * max(session.expires_s, session.hold_s):
                 out.append(session)
         return out
+
+    def deadline_ms(self) -> Deadline:
+        return self._checked_ms + CHECK_MS if self._watched else NO_DEADLINE
 
 
 def _is_near(session: DurableSession, now_ms: int) -> bool:

@@ -38,6 +38,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import NO_OUTBOX, Refusal, Session
 from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.helpers.empty import NO_DICT
 from cluster.language.context import names_in
 from cluster.messages import (
@@ -366,11 +367,6 @@ class DurableSessions:
                 if not (durable.awaits_return and self._client_departure.is_closed):  # its client cannot log in here
                     self._wills.publish_if_due(self._table.sessions[durable.number])
 
-    @property
-    def has_delayed(self) -> bool:
-        """Whether a notification waits for its redelivery."""
-        return bool(self._retrying)
-
     def tick(self) -> None:
         self._journal.tick(is_busy=self._clock.is_busy)
         for number, durable in list(self._retrying.items()):
@@ -384,6 +380,9 @@ class DurableSessions:
             if session.stalled_ms is None:
                 del self._table.stalled[number]
         self._expire()
+
+    def deadline_ms(self) -> Deadline:
+        return min(soon_if(self._retrying or self._table.stalled), self.deadlines.deadline_ms())
 
     def _expire(self) -> None:
         """End the sessions that have been disconnected for too long, and those whose user was removed."""

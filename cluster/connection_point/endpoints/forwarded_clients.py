@@ -29,6 +29,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.endpoint import ClientEndpoint
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.records import Connection
+from cluster.helpers.deadlines import Deadline, next_multiple
 from cluster.messages import CONNECTION_POINT, ClientCertificate, FromClient, Peer, ToClient
 from cluster.mqtt.connection import MqttConnection
 from cluster.view import View
@@ -130,6 +131,10 @@ class ForwardedClients:
         self._check_view()
         for timer in self._sweep.batch(elapsed_ms):
             timer()
+
+    def deadline_ms(self) -> Deadline:
+        ping_due_ms = next_multiple(self.clock.now_ms, self._connections.ping_ms)
+        return self._sweep.deadline_ms(self.clock.now_ms, lambda _: ping_due_ms)
 
     def _check_view(self) -> None:
         """End the forwarded connections whose other connection point has been replaced or removed."""

@@ -33,6 +33,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.endpoint import PassedEndpoint
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.traces import trace_event
+from cluster.helpers.deadlines import NO_DEADLINE, SOON, Deadline
 from cluster.messages import (
     Again,
     CatchUpClient,
@@ -167,6 +168,9 @@ class MqttClients:
         for endpoint in self._sweep.batch(elapsed_ms):
             if endpoint.tick(now_ms):
                 self._sweep.rest(endpoint.connection.number)
+
+    def deadline_ms(self) -> Deadline:
+        return self._sweep.deadline_ms(self.clock.now_ms, MqttEndpoint.deadline_ms)
 
 
 class MqttEndpoint(SpoolingSender):
@@ -558,6 +562,16 @@ class MqttEndpoint(SpoolingSender):
             owner.pending[self._number] = self
         is_watched |= is_held_back or self._pings is not None
         return not is_watched and self._home is None and protocol.has_no_deadline(now_ms + REST_MS)
+
+    def deadline_ms(self) -> Deadline:
+        is_held_back = not self._is_reading or self._number in self._owner.connections.held_back
+        if is_held_back or self._pings is not None or self.awaits_admission:
+            return SOON
+        return min(
+            self._protocol.deadline_ms(),
+            self._owner.system_topics.deadline_ms() if self._link.wants_metrics else NO_DEADLINE,
+            NO_DEADLINE if self._home is None else self._home_heard_ms + self._owner.connections.silence_ms + 1,
+        )
 
     def _answer_unread_ping(self, now_ms: int) -> None:
         login = self._protocol.login

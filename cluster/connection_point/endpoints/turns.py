@@ -18,6 +18,7 @@ from cluster.connection_point.state.records import TURN_US, Connection, Refusal
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.state.traces import trace_frame
 from cluster.errors import CodecError
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import Again
 from cluster.wire.codec import decode_client_frame
 from cluster.wire.frames import Bye, ClientFrame
@@ -187,6 +188,9 @@ class Turns:
         """Retry the connections blocked on filter parsing, after a Tick or a result from the worker."""
         self._behind |= self._parked
         self._parked.clear()
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._parked)
 
     def remove(self, number: int) -> None:
         """Stop scheduling a closed connection."""

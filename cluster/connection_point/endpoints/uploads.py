@@ -35,6 +35,7 @@ from cluster.connection_point.publishing.publisher_credit import PublisherCredit
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.endpoint import SocketEndpoint
 from cluster.connection_point.state.records import Connection
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.reservations import Reservations
 
 PARTS: Final = 64
@@ -309,6 +310,9 @@ class Uploads:
             elif upload.stage in _WAITING and self.is_awaited(upload.sender.connection):
                 self.admit_now(upload.sender.connection.number)
         self.step()
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self.incomplete)
 
     def _check_progress(self, upload: Upload) -> None:
         clock, limit_ms = self._clock, self._config.client_limits.partial_frame_ms

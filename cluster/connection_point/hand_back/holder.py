@@ -26,6 +26,7 @@ from cluster.connection_point.journal import Journal, Recovered
 from cluster.connection_point.notes import Leaver, ParcelNote, PublicationId, remove_note, save_note, stored_notes
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages.hand_back import (
     AskMembers,
     ListedMember,
@@ -168,6 +169,9 @@ class Holder:
         self._census = _Census(self._new_request(), set(view.connection_points))
         for slot in view.connection_points:
             self._channel.send(slot, AskMembers(self._census.request, {one.id for one in resting}))
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self.groups)
 
     def listed(self, slot: int, answer: MembersListed) -> None:
         census = self._census

@@ -13,6 +13,7 @@ from cluster.health.verdict import (
     SOCKET_WAIT_GAUGE,
     WINDOW_GAUGE,
 )
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import Tick
 
 LASTING_MS = 1000
@@ -38,6 +39,9 @@ class Slowdown:
             self._windows = {name: one for name, one in self._windows.items() if f"window:{name}" in self._limits}
         for name in self._present(commit_us):
             self._limits[name] = self._limits.get(name, (now_ms,))[0], now_ms
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._limits)
 
     def _present(self, commit_us: int) -> Iterator[str]:
         parts = self._parts

@@ -22,6 +22,7 @@ from cluster.connection_point.interest.wishes import Wish, decoded, wakes
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
+from cluster.helpers.deadlines import NO_DEADLINE, SOON, Deadline
 from cluster.interest.answers import WANTS_ALL
 from cluster.messages.interest import AnnouncedSource, AskAwake, SourcesAwake
 from cluster.wire.frames import LEASE_MS_MAX, AwaitSources, Done, Refused
@@ -74,11 +75,6 @@ class Awake:
     @property
     def is_idle(self) -> bool:
         return not (self._requests or self._waits or self._lost or self._newly_lost)
-
-    @property
-    def has_waits(self) -> bool:
-        """Whether sources are being checked for a subscriber. Each tick advances the checks."""
-        return bool(self._waits)
 
     # The subscriber's side ----------------------------------------------------------------------------------------
 
@@ -173,6 +169,11 @@ class Awake:
             request = self._drop(token)
             self._refuse(request.session, request.request, "timeout", "some sources may still be asleep")
         self._advance()
+
+    def deadline_ms(self) -> Deadline:
+        if self._waits or self._newly_lost:  # each tick advances the checks of the sources
+            return SOON
+        return min((one.end_ms for one in self._requests.values()), default=NO_DEADLINE)
 
     def _advance(self) -> None:
         """Let the waits make progress in turn, and reply for those that are over."""

@@ -20,6 +20,7 @@ from cluster.connection_point.interest.wishes import Wish, Wishes, decoded
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import decrement
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.interest.announcement import Announcement
 from cluster.interest.answers import WANTS_ALL, WANTS_NOTHING, with_filter
 from cluster.interest.boxes import Boxes, filter_box, source_box
@@ -102,11 +103,6 @@ class KnownSources:
         is_running = self._task is not None and self._is_task_urgent
         return bool(is_running or self._urgent or self._new_wishes or (self.wishes and self.wishes.changed))
 
-    @property
-    def has_backlog(self) -> bool:
-        """Whether work remains that only ticks advance, such as narrowing answers."""
-        return self._task is not None or bool(self._maybe_too_wide)
-
     def received(self, slot: int, message: SourcesChanged) -> list[KnownSource]:
         """Apply the changes of a connection point's sources. Return the removed ones that may still be silent."""
         removed = [(self._remove((slot, id)), is_silent) for id, is_silent in message.withdrawn.items()]
@@ -173,6 +169,10 @@ class KnownSources:
             self._are_merged_stale = False
             merged = [key for key, source in self.sources.items() if source.announced.basis and source.answer]
             self._maybe_too_wide |= dict.fromkeys(merged)
+
+    def deadline_ms(self) -> Deadline:
+        """Each tick does a fixed amount of the remaining work, such as narrowing answers."""
+        return soon_if(self._task is not None or self._maybe_too_wide)
 
     def work(self, budget_us: int, *, only_urgent: bool) -> None:
         """Run tasks for about this long, and send the answers that have changed."""

@@ -29,6 +29,7 @@ from cluster.connection_point.state.counters import decrement
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.errors import FilterError, RefusedError
+from cluster.helpers.deadlines import NO_DEADLINE, SOON, Deadline
 from cluster.interest.announcement import Announcement, without
 from cluster.interest.answers import WANTS_ALL, WANTS_NOTHING, form_of, includes, union
 from cluster.interest.cards import details_of
@@ -297,6 +298,11 @@ class OwnSources:
             if id in self.by_id:
                 self.by_id[id].timers.discard(time_ms)
                 self.changed[id] = None
+
+    def deadline_ms(self) -> Deadline:
+        if self._widened:
+            return SOON
+        return min(self._log.deadline_ms(), self._timers[0][0] if self._timers else NO_DEADLINE)
 
     def update(self, most: int) -> None:
         """Compute the interest in up to `most` changed sources, and send it where that is due."""

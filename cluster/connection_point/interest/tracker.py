@@ -14,6 +14,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.filter_work import MERGE_US
+from cluster.helpers.deadlines import Deadline
 from cluster.interest.directory import SourceDirectory
 from cluster.language.normalise import Work
 from cluster.messages import Again, Definition
@@ -145,11 +146,6 @@ class InterestTracker:
         self._awake.lose(self.known.left(slot))
         self._awake.left(slot)
 
-    @property
-    def has_backlog(self) -> bool:
-        """Whether work remains of which each tick does a fixed amount."""
-        return self.known.has_backlog or self._awake.has_waits
-
     def tick(self, elapsed_ms: int) -> None:
         is_new_second = self._clock.now_ms % 1000 < elapsed_ms
         if is_new_second:
@@ -160,6 +156,9 @@ class InterestTracker:
         if not self._awake.is_idle:
             self._awake.tick(is_new_second=is_new_second)
             self.step()
+
+    def deadline_ms(self) -> Deadline:
+        return min(self._own.deadline_ms(), self.known.deadline_ms(), self._awake.deadline_ms())
 
     def step(self, *, is_tick: bool = False) -> None:
         """Do a slice of the pending work, and send the resulting messages and frames."""

@@ -27,6 +27,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.state.traces import trace_event
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import (
     COORDINATOR_PEER,
     MAIN_LISTENER,
@@ -256,6 +257,9 @@ class Authentication:
             if attempt.bye is None or self._clock.now_ms - attempt.began_ms < REFUSED_MS:  # keep the Hellos' order
                 return
             self._connections.refuse(self._table.connections[number], attempt.bye, is_logged=True)
+
+    def deadline_ms(self) -> Deadline:
+        return min(soon_if(self._attempts), self._clock.deadline_at(1000 * self._gate.next_expiry_ms()))
 
     def cancel(self, number: int) -> None:
         """Drop the login attempt of a closed connection."""

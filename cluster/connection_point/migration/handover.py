@@ -46,6 +46,7 @@ from cluster.connection_point.queue.residence import Residence
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.records import Session
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.helpers.empty import NO_DICT
 from cluster.messages.handover import AboutHandover, CancelMove, Cut, Offer, PrepareMove, ShareMarks, TransferSession
 from cluster.messages.ids import first_number
@@ -395,6 +396,9 @@ class Handovers:
             # A receiver leaves only after it has passed a stored cut on. If it has left, a crash has lost its reply.
             if not self._membership.has_slot(handover.receiver) or (is_late and not must_complete):
                 self._give_up(handover)
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self.pending or self.sent_messages.by_receiver)
 
 
 def _base_of(handover: Handover) -> Base:

@@ -45,6 +45,7 @@ from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.stored_policy import parse_policy
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import (
     COORDINATOR_PEER,
     AboutHandover,
@@ -320,3 +321,6 @@ class SessionReceiver:
         if self._owed_replies and now_ms - self._notified_ms >= NOTIFY_AGAIN_MS:
             self._notified_ms = now_ms
             self._out += [Send(COORDINATOR_PEER, DurableMoved(client_id)) for client_id in self._owed_replies]
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._copies or self._owed_replies or self._confirmed_ms)

@@ -24,6 +24,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import COORDINATOR_PEER, Send
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.rebalancing import ChooseClients, ClientsChosen, LoadMeasured, MeasureLoad, Share, ShedClients
@@ -93,6 +94,9 @@ class Shedding:
     def tick(self) -> None:
         if self.request is not None:
             next(self.request, None)
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self.request is not None)
 
     def _reply(self, message: LoadMeasured | ClientsChosen) -> None:
         self.request = None

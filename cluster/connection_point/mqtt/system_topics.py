@@ -13,6 +13,7 @@ from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers.deadlines import SOON, Deadline
 from cluster.messages import AboutMetrics, AskBrokerMetrics, BrokerMetrics
 from cluster.mqtt.topics import BROKER_TOPICS
 
@@ -64,6 +65,10 @@ class SystemTopics:
                 self._channel.send(slot, AskBrokerMetrics())
         # Keep serving the old values during the next request, so that every client's tick finds some.
         return self._values if self._values and self._clock.now_ms < self._current_until_ms + ASK_AGAIN_MS else None
+
+    def deadline_ms(self) -> Deadline:
+        """Return when `current` asks for new values."""
+        return SOON if self._asked_ms is None else max(self._current_until_ms, self._asked_ms + ASK_AGAIN_MS)
 
     def received(self, sender: int, content: AboutMetrics) -> None:
         """Reply to a request for metrics, or record a reply."""

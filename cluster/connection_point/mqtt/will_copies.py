@@ -23,6 +23,7 @@ from msgspec.msgpack import encode
 from cluster.connection_point.mqtt.will import Will
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import COORDINATOR_PEER, CopyWill, DeleteWillCopy, Send
 from cluster.messages.wills import WillId
 
@@ -99,6 +100,9 @@ class WillCopies:
     def tick(self) -> None:
         if self._is_overdue():
             self._stop_waiting()
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self.waiting)
 
     def _is_overdue(self) -> bool:
         oldest = next(iter(self._unconfirmed.values()), None)

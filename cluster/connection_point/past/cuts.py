@@ -17,6 +17,7 @@ from cluster.connection_point.clients.clock_sync import ClockSync, spans_logs
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.messages import EXIT_POINT, Cut, CutDone, Offsets, Peer, Send, Stamp
 from cluster.view import View
 
@@ -91,6 +92,9 @@ class CutRequests:
                 self._send(request)
             else:  # not staggered, or frequent view changes would never let it finish
                 self.begin(is_read=self._is_read)
+
+    def deadline_ms(self) -> Deadline:
+        return NO_DEADLINE if self._request is None else self.sent_ms + REPEAT_MS
 
     def answered(self, slot: int, done: CutDone) -> Offsets | None:
         """Record an exit point's answer, and return the cut once all exit points have answered."""

@@ -49,6 +49,7 @@ from cluster.connection_point.state.publish_permissions import REFUSED, RefusedP
 from cluster.connection_point.state.records import Refusal, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import Acknowledge, Peer, Run, SendClients
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.retained import KeyHolder
@@ -532,6 +533,9 @@ class PublicationIntake:
         """Send deferred acknowledgements, and new credit for throttled clients."""
         for session in [*self._deferred.values(), *self.credit.tick(elapsed_ms)]:
             self._report(session, [], [])
+
+    def deadline_ms(self) -> Deadline:
+        return min(soon_if(self._deferred), self.credit.deadline_ms())
 
     # Sessions -----------------------------------------------------------------------------------------------------
 

@@ -8,6 +8,7 @@ from cluster.connection_point.retained.peers import RetainedPeers
 from cluster.connection_point.retained.replacing import Replacing
 from cluster.connection_point.retained.searches import PAGE_BYTES, PAGE_MESSAGES
 from cluster.connection_point.retained.store import EntryId, RetainedEntry, RetainedStore, outward
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import TakenRetained, TakeRetained
 
 RETRY_MS = 1_000
@@ -81,6 +82,9 @@ class RetainedHandover:
         if handover is not None and handover.retry_ms is not None and self.now_ms >= handover.retry_ms:
             handover.retry_ms = None
             self._send_batch()
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self.progress is not None and self.progress.retry_ms is not None)
 
     def stay(self) -> None:
         """Cancel the handover, because this connection point is no longer departing."""

@@ -20,6 +20,7 @@ from functools import partial
 from operator import itemgetter
 
 from cluster.connection_point.retained.initial import WAIT_MS, Origin
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.messages import RetainedPublication
 
 
@@ -93,6 +94,9 @@ class InFlight:
         while self._batches and now_ms - self._batches[0][0] >= WAIT_MS:
             _, flight, last = self._batches.popleft()
             self._advance(flight, last)
+
+    def deadline_ms(self) -> Deadline:
+        return self._batches[0][0] + WAIT_MS if self._batches else NO_DEADLINE
 
     def clear(self) -> None:
         """Forget everything, because a recovery resends the publications and repeats the searches."""

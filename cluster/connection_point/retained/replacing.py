@@ -48,6 +48,7 @@ import msgspec
 
 from cluster.connection_point.retained.exclusive_keys import ExclusiveKeys
 from cluster.connection_point.retained.store import EntryId, RetainedEntry, RetainedStore, id_of, precedes
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages import AboutRetained, FindKeys, FoundKeys, KeyHolder, ReplacedRetained, ReplaceRetained
 
 SLOT_BITS = 11
@@ -240,6 +241,9 @@ class Replacing:
         for claim in [claim for claim in self._claims.values() if claim.is_paused]:
             if now_ms - claim.asked_ms >= POLL_MS or not self._is_blocked(claim):
                 self._find(claim)
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._claims)
 
     def _add(self, claim: KeyClaim) -> None:
         self._claims[claim.number] = claim

@@ -28,6 +28,7 @@ from cluster.connection_point.retained.replacing import NOBODY, Deny, Permits, R
 from cluster.connection_point.retained.searches import Searches
 from cluster.connection_point.retained.store import EntryId, RetainedEntry, RetainedStore, inward, well_formed
 from cluster.errors import NotPermittedError
+from cluster.helpers.deadlines import Deadline
 from cluster.helpers.empty import NO_DICT
 from cluster.messages import (
     AboutRetained,
@@ -439,6 +440,14 @@ class RetainedService:
             return
         self.replacing.tick(now_ms)
         self.handover.tick()
+
+    def deadline_ms(self) -> Deadline:
+        return min(
+            self.store.deadline_ms(),
+            self.in_flight.deadline_ms(),
+            self.replacing.deadline_ms(),
+            self.handover.deadline_ms(),
+        )
 
 
 def _removal_notices(key: str, origin: EntryId, payload: bytes) -> list[bytes]:

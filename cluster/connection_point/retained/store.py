@@ -47,6 +47,7 @@ from cluster.connection_point.notes import OlderValues, is_note, remove_note, sa
 from cluster.connection_point.retained.capacity import PROVISIONAL_FACTOR, RESULTS_DIVISOR, Taker, Usage
 from cluster.connection_point.retained.index import EntryId as EntryId
 from cluster.connection_point.retained.index import RetainedIndex
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.messages import KeyHolder, RetainedPublication
 from cluster.users.names import sharer_of
 from cluster.wire.reserved import NGSI_USER
@@ -486,6 +487,9 @@ class RetainedStore:
             self.remove(self._expiring[0][1])
             count += 1
         return count
+
+    def deadline_ms(self) -> Deadline:
+        return self._expiring[0][0] if self._expiring else NO_DEADLINE
 
     def ids_after(self, after: EntryId | None) -> Iterator[EntryId]:
         """Return the ids of the stored publications after `after`, in order. Do not modify the store meanwhile."""

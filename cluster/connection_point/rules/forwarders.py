@@ -17,6 +17,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.rule_subscription import RuleSubscription
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.messages.relay import FindProgress, FoundProgress
 from cluster.wire.frames import AskProgress, Progress
 
@@ -58,6 +59,9 @@ class Forwarders:
         if awaited:
             self._ask_ms = self._clock.now_ms + ASK_MS
             self._send_all(FindProgress(sorted(set().union(*awaited.values()))))
+
+    def deadline_ms(self) -> Deadline:
+        return self._ask_ms if self.waiting else NO_DEADLINE
 
     def received(self, message: FindProgress | FoundProgress) -> None:
         if isinstance(message, FoundProgress):

@@ -5,6 +5,7 @@ subscription then matches nothing, but stays open until the client closes it, so
 receives what was queued. A durable session stores the start of the lifetime in the subscription's text.
 """
 
+import math
 from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from itertools import count
@@ -81,7 +82,10 @@ class Lifetimes:
         self._compact()
 
     def may_expire(self, until_us: int) -> bool:
-        return bool(self._heap) and self._heap[0][0] <= until_us
+        return self.next_expiry_us() <= until_us
+
+    def next_expiry_us(self) -> float:
+        return self._heap[0][0] if self._heap else math.inf
 
     def take_due(self, now_us: int) -> list[Lifetime]:
         """Return the subscription lifetimes that have expired since the last call.

@@ -8,6 +8,7 @@ Besides the rule's own records (`cluster/rules/records.py`), a subscription has 
 reading in its backlog and per retained message that the rule has yet to process.
 """
 
+import math
 from itertools import islice
 
 import msgspec
@@ -66,6 +67,10 @@ class RuleStore:
         """Store the latest heartbeat if it is due. Durable rules and wills use it to date a crash."""
         if self._heartbeat_us - self._saved_us >= LISTENING_US:
             self._journal.changed(self)
+
+    def next_heartbeat_us(self) -> float:
+        """Return the wall-clock time at which `heartbeat` stores the next one."""
+        return self._saved_us + LISTENING_US if self.count else math.inf
 
     def read(self, subscription: RuleSubscription[Session], records: list[RuleRecord]) -> None:
         """Restore a new subscription's rule state from its stored records. Raises ValueError if they are unreadable."""

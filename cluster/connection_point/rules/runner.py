@@ -52,6 +52,7 @@ from cluster.connection_point.state.rule_subscription import Backlog, RuleSubscr
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import RefusedError
 from cluster.helpers import fast_paths
+from cluster.helpers.deadlines import Deadline
 from cluster.language.evaluate import evaluate
 from cluster.messages import RetainedPublication
 from cluster.messages.ids import SESSION_MASK
@@ -615,11 +616,6 @@ class RuleRunner:
                 if subscription.running_rule is not None:
                     yield subscription
 
-    def has_near_timer(self) -> bool:
-        """Return whether a rule's timer or a subscription's lifetime may expire within a second."""
-        soon_us = self._clock.time_us + 1_000_000
-        return self.lifetimes.may_expire(soon_us) or (bool(self._due) and self._due[0][0] <= soon_us - self.grace_us)
-
     def tick(self) -> None:
         self.notices.tick()
         self.allowance.tick(is_recovering=self._membership.recovering)
@@ -635,6 +631,17 @@ class RuleRunner:
         self.clock_us = max(self.clock_us, self._clock.time_us - max(self.grace_us, self.allowance.length_us()))
         self._fire_timers()
         self.forwarders.tick()
+
+    def deadline_ms(self) -> Deadline:
+        due_us = min(self.lifetimes.next_expiry_us(), self.store.next_heartbeat_us())
+        if self._due:
+            due_us = min(due_us, max(self._due[0][0] + self.grace_us, self._stopped_until_us))
+        return min(
+            self._clock.deadline_at(due_us),
+            self.notices.deadline_ms(),
+            self.allowance.deadline_ms(),
+            self.forwarders.deadline_ms(),
+        )
 
     def _clock_of(self, rule: RunningRule) -> int:
         """Return `clock_us`, or an earlier time while a rule with `silent` waits for devices that were held back."""

@@ -16,6 +16,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.rule_subscription import RuleSubscription, SkipNotice
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.messages import Log
 from cluster.messages.relay import SharedRuleSkipped
 from cluster.wire.frames import Skipped
@@ -84,6 +85,9 @@ class SkipNotices:
                     notice.count, notice.due_ms = 0, now_ms + notice.interval_ms
             if not any(notice.count for notice in subscription.notices.values()):
                 del self._pending[subscription]
+
+    def deadline_ms(self) -> Deadline:
+        return self._checked_ms + CHECK_MS if self._pending else NO_DEADLINE
 
     def _send(self, session: Session, frame: Skipped) -> None:
         name = publisher_of(session.client_id).removeprefix(PUBLISHER_PREFIX)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from cluster.connection_point.state.clock import Clock
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.messages.reports import NOTICED_WAIT_MS, ReadingsWait
 
 MARGIN_MS = 1500
@@ -68,6 +69,9 @@ class WaitAllowance:
                 if now_ms < validity.until_ms:  # a wait that has ended must not be revived by every later crash
                     validity.measured_ms, validity.until_ms = now_ms, now_ms + DRAIN_MS
             self._lengths_us.clear()
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._recent)
 
     def length_us(self, silent_us: int = 0) -> int:
         """Return by how much the clock of a rule with this duration of `silent` must lag. 0 if the broker keeps up."""

@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass
 
+from cluster.helpers.deadlines import Deadline
+
 
 @dataclass(slots=True)
 class Clock:
@@ -18,3 +20,7 @@ class Clock:
     unread_us: int = 0  # `Tick.unread_us`
     is_busy: bool = False  # `Tick.is_busy`
     stalled_us: int = 0  # the total of this process's stalls
+
+    def deadline_at(self, time_us: float) -> Deadline:
+        """Convert a wall-clock time to a deadline."""
+        return self.now_ms + (time_us - self.time_us) / 1000

@@ -14,6 +14,7 @@ from cluster.connection_point.state.filter_texts import texts_of_subscribe
 from cluster.connection_point.state.records import Connection
 from cluster.connection_point.state.trace_buffer import Trace
 from cluster.errors import CodecError
+from cluster.helpers.deadlines import NO_DEADLINE, Deadline
 from cluster.messages import TraceClient
 from cluster.users.names import prefix_of
 from cluster.wire import columns, frames
@@ -67,6 +68,9 @@ class Traces:
             for connection in self._connections.values():
                 if ended in connection.traces:
                     connection.traces = tuple(one for one in connection.traces if one is not ended)
+
+    def deadline_ms(self) -> Deadline:
+        return min((one.polled_ms + LEASE_MS + 1 for one in self._running.values()), default=NO_DEADLINE)
 
 
 def describe(connection: Connection) -> str:

@@ -16,6 +16,7 @@ from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.filter_work import MERGE_US
 from cluster.errors import FilterError
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.language import Seen, decode_normal, encode_normal, fit_of
 from cluster.language.filter import read_filter
 from cluster.language.limits import WIDEST_LIMITS
@@ -88,15 +89,14 @@ class FilterChecker:
         self._asked_ms = self._clock.now_ms
         self._out.append(Send(COORDINATOR_PEER, AskSeen()))
 
-    @property
-    def has_waiting(self) -> bool:
-        return bool(self._waiting)
-
     def tick(self) -> None:
         if self._asked_ms is None:
             self._answer()
         elif self._clock.now_ms - self._asked_ms > FRESH_MS:
             self._ask()
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._waiting or self._asked_ms is not None)
 
     def receive_statistics(self, message: SeenLately) -> None:
         self._seen = _decode(message.seen)

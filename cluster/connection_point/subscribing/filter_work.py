@@ -16,6 +16,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.records import Connection
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers.deadlines import Deadline, soon_if
 from cluster.users.budgets import Bucket
 
 MERGE_US: Final = 6
@@ -79,11 +80,6 @@ class FilterWork:
             self._waiting.discard(connection.number)
         return waits
 
-    @property
-    def is_throttling(self) -> bool:
-        """Whether a request waits for its user's filter budget."""
-        return bool(self._waiting)
-
     def holds(self, connection: int | None) -> bool:
         return connection in self._waiting
 
@@ -99,6 +95,9 @@ class FilterWork:
         """Add the time since the last tick to the throttling metric, once per throttled connection."""
         self._waiting &= self._table.connections.keys()
         self._counters["throttled_filters_us"] += 1000 * elapsed_ms * len(self._waiting)
+
+    def deadline_ms(self) -> Deadline:
+        return soon_if(self._waiting)
 
     def drop_idle_buckets(self) -> None:
         for key in [key for key, bucket in self._users.items() if self._is_full(bucket)]:

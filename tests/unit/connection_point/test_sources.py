@@ -11,6 +11,7 @@ from cluster.client import Interest
 from cluster.config import ClientLimits, Config
 from cluster.connection_point.interest import known_sources, own_sources, tracker
 from cluster.errors import FilterError, RefusedError, RejectedError
+from cluster.helpers.deadlines import SOON
 from cluster.testing import LocalCluster
 from tests.support import manual
 from tests.support.cluster.faults import (
@@ -267,7 +268,7 @@ async def test_awake_waits_for_a_sleeping_source_that_was_cut_off_until_it_retur
 
 
 @simulated
-async def test_a_connection_point_does_not_idle_while_sources_wait_to_be_narrowed(monkeypatch):
+async def test_a_connection_point_does_not_sleep_while_sources_wait_to_be_narrowed(monkeypatch):
     async with LocalCluster() as cluster, cluster.connect("sensor") as sensor, cluster.connect("map") as viewer:
         point = machine_of(cluster, connection_points_of(cluster)[0])
         subscription = await viewer.subscribe("exists no2")
@@ -276,6 +277,6 @@ async def test_a_connection_point_does_not_idle_while_sources_wait_to_be_narrowe
             patch.setattr(tracker, "TICK_US", 0)
             await subscription.close()
             assert source.wanted
-            assert point.needs_ticks()
+            assert point.deadline_ms() == SOON
         await asleep(source)
-        assert not point.needs_ticks()
+        assert point.parts.interest.deadline_ms() > SOON

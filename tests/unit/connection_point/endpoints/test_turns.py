@@ -7,6 +7,7 @@ import pytest
 
 from cluster.config import Config
 from cluster.connection_point.routing.changes import CHANGE_BYTES_IN_FLIGHT, CHANGES_IN_FLIGHT
+from cluster.helpers.deadlines import SOON
 from cluster.messages import (
     Again,
     ChangeSubscriptions,
@@ -312,7 +313,7 @@ def test_costly_filters_wait_for_time_to_pass_and_usual_ones_do_not() -> None:
     rounds(edge)
     at_once = sum(refused(edge, client) for client in loud)
     assert at_once < 30, "a quarter of a second of work"
-    assert edge.machine.needs_ticks()
+    assert edge.machine.deadline_ms() == SOON
     flood(edge, usual, *(frames.Subscribe(number, number, "a > 1", "block") for number in range(100)))
     rounds(edge)
     edge.confirm_changes()

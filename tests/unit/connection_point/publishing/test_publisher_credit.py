@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from cluster.config import Config, Flow
+from cluster.helpers.deadlines import SOON
 from cluster.messages import COORDINATOR_PEER, Received, Users
 from cluster.users.document import Limits, Role, User, UsersDocument, encode
 from cluster.wire import frames
@@ -88,17 +89,17 @@ def test_a_user_that_publishes_all_the_time_is_held_to_its_rate_and_never_cut_of
     assert edge.machine.gauges()["throttled_publish_us"] > 1e6
 
 
-def test_a_throttled_publisher_keeps_the_process_from_idling() -> None:
+def test_a_throttled_publisher_keeps_the_process_from_sleeping() -> None:
     edge = edge_for(publications_per_s=1)
     publishers = [Publisher(edge)]
-    assert not edge.machine.needs_ticks()
+    assert edge.machine.parts.publication_intake.deadline_ms() > SOON
     run(edge, publishers, 6)
     publishers[0].hear()
     publishers[0].publish(1)
     edge.pass_ms(50)
-    assert edge.machine.needs_ticks()
+    assert edge.machine.deadline_ms() == SOON
     edge.pass_ms(2000)
-    assert not edge.machine.needs_ticks()
+    assert edge.machine.parts.publication_intake.deadline_ms() > SOON
 
 
 def test_who_stays_below_its_rate_notices_nothing() -> None:

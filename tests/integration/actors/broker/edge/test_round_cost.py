@@ -9,6 +9,7 @@ from pathlib import Path
 import uvloop
 
 import actors
+from actors.broker.runtime.timer import Timer
 from bench.devices.clients import PersistentClient
 from tests.support.brokers.edge import edge_broker
 from tests.support.waiting import deadline
@@ -41,8 +42,8 @@ async def exchange(tcp, data):
 
 def stop_ticks(broker):
     for shell in [broker._shell, *broker.supervisor.shells.values()]:
-        shell._ticker.cancel()
-        shell._ticker, shell._idle_ticks = None, 0
+        shell._timer.cancel()
+        shell._timer, shell._has_woken = Timer(shell._tick), False
 
 
 async def least_counts(directory):

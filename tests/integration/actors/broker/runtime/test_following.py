@@ -74,4 +74,4 @@ def test_the_clock_resumes_where_an_outage_stopped_it(monkeypatch):
     now_ms = 61_000
     clocked.handle(WritesWait(""))
     clocked.handle(Tick(61_050))
-    assert [event.now_ms for event in events if isinstance(event, Tick)] == [1000, 1000, 1050]
+    assert [event.now_ms for event in events if isinstance(event, Tick)] == [1000, 1050]

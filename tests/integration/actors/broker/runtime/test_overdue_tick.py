@@ -24,7 +24,7 @@ from cluster.messages import CONNECTION_POINT, MATCHER, ClientBytes, Heartbeat, 
 def test_callbacks_that_leave_the_loop_no_turn_bring_the_tick_with_them(monkeypatch, callback, expected):
     clock, events, beside = SimpleNamespace(now_ns=0), [], []
     monkeypatch.setattr("actors.broker.runtime.shell.perf_counter_ns", lambda: clock.now_ns)
-    monkeypatch.setattr("actors.broker.runtime.shell.TICK_S", 600)
+    monkeypatch.setattr("actors.broker.runtime.timer.TICK_MS", 600_000)
 
     async def started(layer, seen, handover):
         machine = SimpleNamespace(handle=lambda event: seen.append(type(event)) or [])
@@ -79,7 +79,7 @@ def test_heartbeats_share_a_tick_but_other_events_get_the_exact_time(monkeypatch
         clock.now_ms += 1
         clocked.handle(Received(Peer(MATCHER, slot), Heartbeat({})))
     clocked.handle(Received(Peer(MATCHER, 0), Left()))
-    assert [one.now_ms for one in events if type(one) is Tick] == [1000, 1001, 1021, 1032]
+    assert [one.now_ms for one in events if type(one) is Tick] == [1000, 1020, 1032]
     assert sum(type(one) is Received for one in events) == 33
 
 

@@ -40,6 +40,7 @@ CP, AP, M, EP = (Peer(layer, 0) for layer in (CONNECTION_POINT, ACCESS_POINT, MA
 def places(cluster, peer, *, step_ms=250, between=lambda: None, is_polling=True):
     """Return where a slice would report waits, if nothing moved for 60 heartbeats."""
     role = cluster.roles[peer]
+    role.slept_ms = 0
     ages = QueueAges(cluster.shells[peer], role, role.machine if peer == CP else None, 250)
     if is_polling:  # the event loop cannot run during these heartbeats
         ages._of_event_loop = lambda: 0
@@ -133,7 +134,6 @@ async def test_a_blocking_subscriber_counts_only_if_it_reads_and_the_broker_is_s
             def take():
                 traffic.durable_sent += 1
 
-            cluster.shells[CP].active.set()
             assert not publishing.done()
             assert "subscribers" not in places(cluster, CP, between=take)
             assert "subscribers" not in places(cluster, CP, step_ms=600)
