@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from actors.broker.process.beat import until_next
 from actors.broker.storage.damage import read_checked
 from cluster.config import read_lines, settings_from
 from cluster.errors import ConfigError
@@ -89,7 +90,7 @@ class PrivacyFile:
         """Install each new version of the rules, and report it or its problems, until cancelled."""
         seen = None
         while self._path is not None:
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(until_next(POLL_S))
             if seen != (seen := stamp_of(self._path)) or seen == self._stamp:
                 continue  # the file is still changing, or this version has been read
             former = repr(self.settings)  # repr, because 1 == True

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from actors.broker.process.beat import until_next
 from cluster.helpers.files import replace_file
 from cluster.messages import COORDINATOR_PEER, Peer
 
@@ -47,7 +48,7 @@ class TargetsFile:
 
     def _poll(self) -> None:
         self._try()
-        self._next = self._loop.call_later(POLL_S, self._poll)
+        self._next = self._loop.call_later(until_next(POLL_S), self._poll)
 
     def close(self) -> None:
         """Stop updating the file, and write an empty target list because the cluster is stopping."""

@@ -3,6 +3,7 @@
 logs           the format of every process's log, and summaries of repeated lines
 streams        keeps a blocked or broken stdout or stderr from harming a long-running command
 priority       lowers the scheduling priority of long computations
+beat           aligns periodic polls, so that they share a wake-up
 tasks          keeps background tasks alive
 garbage        keeps the pauses of the garbage collector short
 release        keeps processes of different releases out of one cluster

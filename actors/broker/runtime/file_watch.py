@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from actors.broker.listener.certificate_files import TlsOptions, check_dates, read_certificate
 from actors.broker.monitoring.exporter import read_token
+from actors.broker.process.beat import until_next
 from actors.broker.process.release import check_installed
 from actors.broker.runtime.lane_sockets import lane_context
 from actors.broker.storage.secret_files import read_secret_file, read_setting
@@ -102,7 +103,7 @@ class FileWatch:
         self._closed.set()
 
     def _run(self) -> None:
-        while not self._closed.wait(POLL_S):
+        while not self._closed.wait(until_next(POLL_S)):
             try:
                 self._errors = list(filter(None, map(self._error_of, self._needed())))
                 self._checking = "the files for logins", time.monotonic()

@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
+from actors.broker.process.beat import until_next
 from actors.broker.process.process_table import has_process
 
 POLL_S = 0.5
@@ -97,7 +98,7 @@ class WorkerLogs:
 
     def _follow(self) -> None:
         polls = 0
-        while not self._closed.wait(POLL_S):
+        while not self._closed.wait(until_next(POLL_S)):
             polls += 1
             self.poll(scans=not polls % SCAN_POLLS)
 

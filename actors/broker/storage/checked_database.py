@@ -24,6 +24,7 @@ import weakref
 from collections.abc import Iterator
 from pathlib import Path
 
+from actors.broker.process.beat import until_next
 from actors.broker.storage.checksums import Findings, Layout, examine, keep_totals, seal
 from actors.broker.storage.commit_records import CommitRecord, open_record, read_record, record_path
 from actors.broker.storage.damage import report_damage, set_aside, withdraw_reports
@@ -312,6 +313,6 @@ class CheckedDatabase:
 
 
 def _watch(reference: weakref.ref[CheckedDatabase], closed: threading.Event) -> None:
-    while not closed.wait(WATCH_S) and (database := reference()) is not None:
+    while not closed.wait(until_next(WATCH_S)) and (database := reference()) is not None:
         database.watch()
         del database  # so that an abandoned database can be collected during the wait

@@ -19,6 +19,7 @@ from pathlib import Path
 
 import msgspec
 
+from actors.broker.process.beat import until_next
 from actors.broker.storage.listed_users import ListedUsers
 from actors.broker.storage.locks import UNSUPPORTED
 from cluster.admin import Admin, acting_for
@@ -145,7 +146,7 @@ class UsersFile:
     async def keep(self, admin: Admin) -> None:
         """Send every change of the file to the coordinator, until cancelled."""
         while True:
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(until_next(POLL_S))
             try:
                 await self._poll(admin)
             except KittiwakeError, OSError:

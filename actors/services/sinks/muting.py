@@ -20,6 +20,7 @@ from typing import Any
 
 import msgspec
 
+from actors.broker.process.beat import until_next
 from actors.services.sinks.alarms import AlarmSource, alarm_of, condition_of, effect_of
 from actors.services.sinks.consumer import SKIPPED, Consumer, Destination
 from cluster.client import Notification
@@ -234,7 +235,7 @@ class MutingDestination(Destination):
     async def keep_releasing(self, consumer: Consumer, catch_up: Callable[[], Awaitable[None]]) -> None:
         """Return each held start to the consumer when its mutes have ended, until cancelled."""
         while True:
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(until_next(POLL_S))
             try:
                 if self.held and (unmuted := await self._no_longer_muted()):
                     await self._release(unmuted, consumer, catch_up)

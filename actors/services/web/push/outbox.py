@@ -188,6 +188,10 @@ class PushOutbox(Destination):
             self._end_waiting(recipient, alarm, NOT_CHOSEN)
         self.records.unsaved[Phone][recipient.phone.place] = None
 
+    @property
+    def has_recipients(self) -> bool:
+        return bool(self._recipients)
+
     async def delete_ids(self, ids: Collection[str]) -> None:
         """Delete the phones whose endpoints have these digests."""
         async for endpoint in in_turns(list(self._recipients) if ids else []):

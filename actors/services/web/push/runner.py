@@ -17,6 +17,7 @@ import msgspec
 
 from actors.broker.clients.admin_client import open_admin
 from actors.broker.clients.service_login import internal_client
+from actors.broker.process.beat import until_next
 from actors.broker.storage.ngsi_key import ngsi_key
 from actors.services.sinks.alarms import AlarmSource
 from actors.services.sinks.consumer import MAX_DELIVER, Consumer, Progress
@@ -42,6 +43,7 @@ from cluster.health.verdict import PUSH_SINK
 
 TICK_S = 1.0
 """Interval for storing which messages are sent, reading the users, reporting, and starting again."""
+QUIET_TICKS = 5  # between two equal reports, while there is no phone
 WINDOW = 256  # the session's receive window, in results
 
 log = logging.getLogger("kittiwake")
@@ -66,6 +68,8 @@ class PushRunner:
         self._consumer_progress = Progress()  # counts the results read from the session
         self._last_healthy_s = time.monotonic()
         self._muted_count = 0  # the number of alarms that mutes are holding back
+        self._reported: dict[str, Any] = {}
+        self._reported_s = 0.0
         self._record_failure = partial(self._progress.record_failure, f"sink {PUSH_SINK}")
 
     def report(self) -> dict[str, Any]:
@@ -147,14 +151,21 @@ class PushRunner:
                     consumer.refresh()
                     self._muted_count = len(muting.held)
                     with contextlib.suppress(KittiwakeError):  # the coordinator is being replaced
-                        await outbox.delete_ids(await (await source.admin())._report_push(self.report()))
-                    await asyncio.sleep(TICK_S)
+                        await self._report_if_due(outbox, source)
+                    await asyncio.sleep(until_next(TICK_S))
                     await outbox.save()
                     self._last_healthy_s = time.monotonic()
         finally:
             self.outbox = None
             places.close()
             await sender.close()
+
+    async def _report_if_due(self, outbox: PushOutbox, source: AlarmSource) -> None:
+        """Report the state, and delete the phones that the reply names. Without phones, a repeated row can wait."""
+        row, now_s = self.report(), time.monotonic()
+        if outbox.has_recipients or row != self._reported or now_s - self._reported_s >= QUIET_TICKS * TICK_S:
+            await outbox.delete_ids(await (await source.admin())._report_push(row))
+            self._reported, self._reported_s = row, now_s
 
     async def _follow_users(self, outbox: PushOutbox) -> None:
         version = None
@@ -163,4 +174,4 @@ class PushRunner:
             if gate.take_expired(time.time_ns() // 1_000_000) or version != gate.version:
                 version = gate.version
                 await outbox.check_owners()
-            await asyncio.sleep(TICK_S)
+            await asyncio.sleep(until_next(TICK_S))
