@@ -17,7 +17,16 @@ from actors.services.web.history.tracks import Offer
 from actors.services.web.portal.series import Bounds
 from cluster.output.disk import LocalDisk
 from tests.support.output.erasing import erase
-from tests.support.web.history import ACCEPTED_US, config_of, merge_journal, public_history, reading, values, write
+from tests.support.web.history import (
+    ACCEPTED_US,
+    START,
+    config_of,
+    merge_journal,
+    public_history,
+    reading,
+    values,
+    write,
+)
 
 DAY_MS = index.DAY_MS
 OFFER = Offer("with t", "all", ["t"], ["door"], {})
@@ -137,3 +146,14 @@ async def test_a_round_of_a_quiet_fleet_changes_few_pages_and_a_chart_none(tmp_p
         assert (await history.chart("s7", "no2", 1)).points[-1].value == 2.5
         assert (pages(), Path(f"{path}-wal").stat().st_size) == (before, 0)
         assert Path(f"{path}-shm").stat().st_ino == shared_memory
+
+
+async def test_what_has_expired_leaves_the_file_of_a_station_that_never_fills_the_journal(tmp_path):
+    with contextlib.closing(public_history(config_of(tmp_path), ["no2"])) as history:
+        for day in (0, 20, 40):  # `raw_days` is 31
+            write(tmp_path, [reading(day * 86_400, day)], accepted_us=ACCEPTED_US + day * DAY_MS * 1000)
+            await history.catch_up()
+    with contextlib.closing(index.connect(next(tmp_path.glob("history/*.sqlite")))) as database:
+        for table in ("reading", "report"):
+            times = database.execute(f"select time from {table} union all select time from new_{table}")
+            assert [(time_ms - START * 1000) // DAY_MS for (time_ms,) in times] == [20, 40]

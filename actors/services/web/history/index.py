@@ -229,6 +229,9 @@ class HistoryIndex:
 
     def advance(self, slot: int, position: OutputPosition) -> None:
         """Save the read position in one exit point's log, after all readings before it have been added."""
+        # Only a merge deletes what has expired, and a small fleet may need months to fill the journal.
+        if 0 < self.indexed_s() * 1000 // DAY_MS < position.accepted_us // 1000 // DAY_MS:
+            self.merge()
         self._execute("replace into upto values (?, ?, ?)", (slot, *position))
 
     def add(self, readings: Mapping[tuple[str, str], NewReadings], raw_days: int) -> int:

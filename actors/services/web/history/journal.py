@@ -2,7 +2,7 @@
 
 The index is sorted by series, so that adding one value to each series rewrites several pages for each value. The
 journal only appends. It is part of the index file, and is committed with the read position, so the output may delete
-the rows at once. When the journal is full, all of its values are *merged* into the sorted tables.
+the rows at once. When the journal is full, and once a day, all of its values are *merged* into the sorted tables.
 
 A query never reads the journal itself. Each series or timeline that it looks up is merged first, in a transaction that
 is then rolled back. So a query gets the same answer before and after a merge, and writes nothing.
