@@ -11,6 +11,7 @@ from actors.services.web.site import Site
 from cluster.errors import ConnectionLostError, KittiwakeError
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation
+from tests.support.waiting import deadline
 from tests.support.web.browser import served
 from tests.support.web.http_api import ServedApi, api_of, set_users
 
@@ -82,3 +83,17 @@ async def test_new_clients_share_a_status_and_outlast_the_coordinator_but_not_th
         is_stopped = True
         with pytest.raises(ConnectionLostError, match="the coordinator does not answer"):
             await service_login.local_client(broker.config, connect_timeout_s=0.2)
+
+
+@conversation
+async def test_a_shared_client_follows_its_own_user_s_current_role(tmp_path):
+    roles = {"ana": {"publish": "all", "receive": "all"}, "bob": {"receive": "n == 1"}}
+    set_users(tmp_path, roles)
+    async with api_of(tmp_path) as api:
+        await api.post("publish?valid_for=1h", [{"n": 1}, {"n": 2}], user="ana")
+        assert (await numbers(api, "ana"), await numbers(api, "bob")) == ([1, 2], [1])
+        set_users(tmp_path, roles | {"ana": {"receive": "n == 2"}})
+        async with deadline():
+            while (found := await numbers(api, "ana")) == [1, 2]:  # until the broker has read the file
+                await asyncio.sleep(0.02)
+        assert (found, await numbers(api, "bob")) == ([2], [1])

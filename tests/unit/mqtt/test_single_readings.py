@@ -8,7 +8,7 @@ import pytest
 from cluster.config import Config, Flow, MqttSettings
 from cluster.connection_point.journal import RemoveRetained, SaveRetained
 from cluster.helpers import fast_paths
-from cluster.messages import ClientConnected, OperatorRequest, SendClient, SendClients, Store
+from cluster.messages import MATCHER, ClientConnected, OperatorRequest, SendClient, SendClients, Store
 from cluster.mqtt.packets import ConnectPacket, Properties, PubackPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.publishing import MqttPublishing
 from cluster.mqtt.reasons import Reason
@@ -177,3 +177,26 @@ def test_the_calls_that_retaining_adds_to_a_reading():
     plain = calls_of(lambda: send_states(fleet, devices, 2, retain=False))
     send_states(fleet, devices, 3)
     assert (calls_of(lambda: send_states(fleet, devices, 4)) - plain) / len(devices) <= 85
+
+
+@pytest.mark.parametrize("event", ["nothing", "growth", "crash of a matcher"])
+@pytest.mark.parametrize("steps", range(0, 12, 2))
+@pytest.mark.parametrize("replaces", [False, True])
+def test_a_new_subscription_gets_a_retained_reading_in_flight_once(event, steps, replaces):
+    broker = Broker()
+    sensor, late = broker.login("sensor"), broker.login("late")
+    broker.say(sensor, state(1, 0, retain=replaces))
+    if event == "growth":
+        broker.assembly.request(OperatorRequest("scale", b'{"connection_points": 2}'))
+    packets = [{sensor: state(1, 1)}, {late: SubscribePacket(1, (TopicRequest("state/#", 0),))}]
+    for packet in packets if steps % 4 else reversed(packets):
+        broker.send(packet)
+        for _ in range(steps // 2):
+            broker.step()
+    if event == "crash of a matcher":
+        broker.crash(next(peer for peer in broker.assembly.roles if peer.layer == MATCHER))
+    broker.wait(200)
+    assert [one.payload for one in broker.got(late)] in ([b'{"n":1}'], [b'{"n":0}'] * replaces + [b'{"n":1}'])
+    assert len(broker.assembly.connection_points()) == 1 + (event == "growth")
+    broker.crash(broker.peer)
+    assert [one.payload for one in broker.got(broker.login("later", "state/#"))] == [b'{"n":1}']
