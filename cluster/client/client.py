@@ -403,7 +403,7 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
         subscription, or `close_held` closes the subscription. One that was closed with `keep`, or by an exception
         that ended its `with` block, is held too.
         """
-        return {number: filter for number, (filter, _) in self._protocol.left_behind.items()}
+        return self._protocol.left_behind.filters
 
     @property
     def limits(self) -> Limits:

@@ -7,9 +7,10 @@ from typing import Any, Literal
 
 from cluster.client.channel import Channel
 from cluster.client.core.inbox import Inbox
+from cluster.client.core.lifetime import without_start
 from cluster.client.core.notification import Notification
 from cluster.client.discovery import POLL_S, Sources, form_in_context
-from cluster.client.filters import THEN, filter_text, has_past, has_rule, has_shared_rule, split_rule, without_start
+from cluster.client.filters import THEN, filter_text, has_past, has_rule, has_shared_rule, split_rule
 from cluster.client.notices import LOG
 from cluster.client.streams import Policy, Stream, Subscription
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError

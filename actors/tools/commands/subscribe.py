@@ -22,7 +22,8 @@ from actors.tools.commands.options import ClientOptions, client_options
 from actors.tools.commands.output_pace import PAGE_BYTES, OutputPace
 from actors.tools.commands.running import run
 from cluster.client import Client, Notification, Policy, Stream
-from cluster.client.filters import filter_text, has_past, without_start
+from cluster.client.core.lifetime import without_start
+from cluster.client.filters import filter_text, has_past
 from cluster.errors import FilterError, KittiwakeError, PolicyError
 from cluster.language.context import Context, names_in
 from cluster.language.queue_policy import policy_of

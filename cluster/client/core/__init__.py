@@ -9,6 +9,8 @@ attributes     validation and encoding of a publication
 models         conversion from and to dataclasses, msgspec Structs and pydantic models
 tables         encoding of pandas, Polars and Arrow tables
 requests       subscriptions and pending requests, restored after a reconnect
+held           durable subscriptions that wait to be resumed
+lifetime       the lifetime in the text of a subscription
 sources        announcements, the interest in them, and its lease
 delivery       dispatch of notifications to inboxes, and receive credit
 notification   the notification object that applications receive

@@ -243,7 +243,7 @@ class Delivery:
         ends, returning = self.unsettled.ends, self.unsettled.returning
         for inbox in inboxes:
             inbox.clear()
-            inbox.failure = next((ends[number].error for number in inbox.numbers if number in ends), None)
+            inbox.failure = next((ends[number].error for number in ends.keys() & inbox.numbers), None)
             inbox.is_returning = not inbox.numbers.isdisjoint(returning)
         self.unsettled.fill(inboxes if self.wide is None else [self.wide])
 

@@ -78,10 +78,12 @@ class Unsettled:
         self._prune()
         self._handing = None, None, {}  # the readers may have other subscriptions now
         wide = next((reader for reader in readers if reader.is_wide), None)
-        reader_of = {number: reader for reader in readers for number in reader.numbers}
+        claimed = sorted(self._claimed())
+        numbers = {number for _, _, claims in claimed for number in claims}  # a reader may have far more
+        reader_of = {number: reader for reader in readers for number in reader.numbers & numbers}
         for reader in readers:
             reader.clear()
-        for _, notification, claims in sorted(self._claimed()):
+        for _, notification, claims in claimed:
             waiting = {wide or reader_of.get(number) for number, claim in claims.items() if claim is QUEUED}
             for reader in filter(None, waiting):
                 reader.queue.append(notification)
