@@ -102,7 +102,7 @@ async def group(trial: Trial) -> None:
 
 async def with_paho(trial: Trial, count: int, burst: int, qos: int) -> None:
     """paho publishes bursts of JSON payloads, and reads each burst."""
-    sent, events = readings(trial.rng, trial.count(count)), queue.SimpleQueue[bytes]()
+    sent, events = readings(trial.rng, trial.count(count)), queue.SimpleQueue[bytes | bytearray]()
     client = paho.Client(CallbackAPIVersion.VERSION2)
     client.on_subscribe = lambda *_: events.put(b"")
     client.on_message = lambda _client, _data, message: events.put(message.payload)

@@ -114,7 +114,7 @@ async def durable_lone(trial: Trial) -> None:
 
 async def acknowledge(trial: Trial) -> None:
     """A pull consumer reads a stream's backlog in batches of 500, and acknowledges each message."""
-    sent, found = readings(trial.rng, trial.count(10_000)), []
+    sent, found = readings(trial.rng, trial.count(10_000)), list[object]()
     context, name = await _stream(trial, sent)
     async with trial.measuring(len(sent)):
         consumer = await context.pull_subscribe(name, name)

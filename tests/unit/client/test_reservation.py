@@ -44,7 +44,7 @@ def test_every_interleaving_agrees_on_the_numbers(names):
     outcomes = set()
     for step in itertools.count():
         reservation = Reservation(1, 5, 99)
-        results = interleaved(*(action(reservation, name) for name in names), step)
+        results = interleaved(action(reservation, names[0]), action(reservation, names[1]), step)
         if results is None:
             break
         by_name = dict(zip(names, results, strict=True))
