@@ -197,7 +197,7 @@ class DurableProgram(RuleBasedStateMachine):
         for _, _, lifetime in list(lifetimes._heap):
             if self.letters.get(lifetime.number) == letter and lifetimes._is_current(lifetime):
                 lifetimes._schedule(lifetime, 0)
-        while lifetimes.may_expire(0):
+        while lifetimes.next_expiry_us() <= 0:
             self.wait(0.01)
 
     @rule(seconds=st.sampled_from([QUIET_S, 0.3]))

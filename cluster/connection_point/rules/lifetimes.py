@@ -81,9 +81,6 @@ class Lifetimes:
         self._count -= len(self._by_session.pop(session.key, ()))
         self._compact()
 
-    def may_expire(self, until_us: int) -> bool:
-        return self.next_expiry_us() <= until_us
-
     def next_expiry_us(self) -> float:
         return self._heap[0][0] if self._heap else math.inf
 

@@ -353,7 +353,7 @@ class RuleRunner:
 
         Each subscription receives its last results, followed by an "ended" result.
         """
-        if not self.lifetimes.may_expire(self._clock.time_us) or not self._membership.can_route:
+        if self.lifetimes.next_expiry_us() > self._clock.time_us or not self._membership.can_route:
             return []
         due = self.lifetimes.take_due(self._clock.time_us)
         for lifetime in due:
