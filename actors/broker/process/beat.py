@@ -1,11 +1,15 @@
 """Aligns periodic polls with each other and with the heartbeats, because a wake-up costs more than most polls."""
 
+import math
 import time
 
 MARGIN_S = 0.002
-"""An event loop's timer can fire a millisecond early, and the next poll would then follow at once."""
+"""A poll follows the tick that sends the heartbeat. Just before that tick, it would need a wake-up of its own."""
 
 
 def until_next(period_s: float) -> float:
-    """Return the time until the next multiple of a period on the monotonic clock."""
-    return period_s - time.monotonic() % period_s + MARGIN_S if period_s else 0
+    """Return the time until the next multiple of a period on the monotonic clock that is half a period away or more.
+
+    A file counts as completely written when two polls find it unchanged, so a late poll must not be repeated at once.
+    """
+    return period_s - math.remainder(time.monotonic(), period_s) + MARGIN_S if period_s else 0
