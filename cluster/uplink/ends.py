@@ -98,7 +98,11 @@ class Source(End):
         self.mark = (0, 0)
         """A (session, position) that is stored with `arrivals` and restored after a restart, to detect duplicates."""
         self.sent_before: int | None = None
-        """The last position that the broker may have sent before the latest login. None if it has no positions."""
+        """The last position that the broker may have sent before the latest login. None if it has no positions.
+
+        It is 0 if the session is new, or has moved past the outbox's mark, as after a restore of the outbox. An
+        inherited reservation then covers nothing, because other readings may have used its numbers.
+        """
         self.lost = 0
         """The number of readings that the broker has reported as dropped. The uplink counts and resets it."""
         self.sessions_lost = 0

@@ -200,14 +200,17 @@ class SubscribingSource(ProtocolClient, Source):
         if not welcome.resumed or welcome.session != session:
             self.sessions_lost += self.mark != (0, 0)  # (0, 0) means that there was no session before
             position = 0
+        self.sent_before = 0
         if welcome.resumed and welcome.positions is not None:
             # A restored outbox is behind the session and has missed values. A restored broker is behind the mark, and
             # gives its positions to other readings.
             settled, sent = welcome.positions
-            self.owes_retained |= min(settled, sent) > position
+            if min(settled, sent) > position:
+                self.owes_retained = True
+            else:
+                self.sent_before = sent
             position = min(max(position, settled), sent)
         self.mark = (welcome.session, position)
-        self.sent_before = 0 if welcome.positions is None else welcome.positions[1]
         self._window, self._window_bytes = welcome.receive_window, welcome.flight_bytes
         self._resubscribe(columns.unpack(UINT32, welcome.held))
 

@@ -1,5 +1,6 @@
 """Readings that pass straight through an uplink cost no commit each, and still arrive once after a crash."""
 
+import msgspec
 import pytest
 
 from cluster.messages import CONNECTION_POINT
@@ -11,6 +12,7 @@ from cluster.uplink.source import SubscribingSource
 from cluster.uplink.store import OutboxState
 from cluster.wire import frames
 from tests.sim.edge.clients import Subscriber
+from tests.support.clients.server import WELCOME_BACK
 from tests.support.cluster.uplink import Site
 
 DEFERRAL_S = DEFERRAL_US / 1e6
@@ -151,3 +153,16 @@ def test_an_inherited_reservation_numbers_by_position(positions, mark, numbered,
     readings, others = split_inherited(state, source, Route())
     assert ([None if one.is_notice else one.sequence for one in readings], state.reserved) == (numbered, reserved)
     assert [one.position for one in others] == [one for one in positions if one not in numbered]
+
+
+@pytest.mark.parametrize(("settled", "numbered"), [(10, [13, 14]), (12, [])])
+def test_an_outbox_that_is_behind_its_session_inherits_no_numbers(settled, numbered):
+    """It was restored, and a split message may have used these numbers since the backup."""
+    state, source = OutboxState(mark=(1, 10), reserved=128), SubscribingSource("uplink")
+    source.mark = state.mark
+    source._resume(msgspec.structs.replace(WELCOME_BACK, session=1, resumed=True, positions=(settled, 14)))
+    source.mark = (1, 14)
+    source.arrivals = [Arrival(b"\x80", "sensor", 1, one, 0, position=one) for one in (13, 14)]
+    readings, others = split_inherited(state, source, Route())
+    assert [one.sequence for one in readings if not one.is_notice] == numbered
+    assert len(others) == 2 - len(numbered)
