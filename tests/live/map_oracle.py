@@ -12,7 +12,7 @@ RECORDER = """() => {
     at: Date.now() / 1000,
     ...document.querySelector("main").dataset,
     summary: document.querySelector(".summary").textContent,
-    limit: document.querySelector(".legend li:nth-child(2)").textContent,
+    limit: document.querySelector(".legend li:nth-child(2)")?.textContent ?? "",
     marks: [...document.querySelectorAll(".pin .disc:not(.other)")].map(
       (disc) => [disc.dataset.station, Number(disc.dataset.time), disc.textContent, disc.classList[1]]),
     list: [...document.querySelectorAll(".row")].map((row) => [row.value, row.querySelector(".pill").textContent]),
@@ -70,7 +70,9 @@ class MapOracle:
         from_the_start = {station for station, series in asked.items() if min(self._published_s) in series}
         assert from_the_start <= shown.keys() <= asked.keys(), state
         assert dict(state["list"]) == shown, state
-        limit = float(state["limit"].removeprefix("≤"))
+        # While most stations lack the mean that the limit applies to, the map shows their last readings without it.
+        limit = float(state["limit"].removeprefix("≤")) if state["limit"] else None
+        assert limit is not None or self._may_lack_means(state), state
         hours = int((re.findall(r"mean of (\d+) hours", state["summary"]) or [1])[0])
         for station, time_s, text, level in state["marks"]:
             assert time_s in asked[station], (station, state)
@@ -82,5 +84,17 @@ class MapOracle:
             assert abs(float(text) - value) <= 0.501 * 10 ** -len(text.partition(".")[2]), (station, value, state)
             if level == "old":
                 assert time_s + 3600 not in asked[station] or self._published_s[time_s + 3 * 3600] < state["at"]
+            elif limit is None:
+                assert level == "level-none", (station, state)
             else:
                 assert level == f"level-{sum(value > step * limit for step in (0.5, 1, 2))}", (station, value, state)
+
+    def _may_lack_means(self, state):
+        """Return whether most stations that are not old have too few readings for a mean of 8 or of 24 hours."""
+        asked = self._asked(state)
+        lacking = [
+            any(sum(time_s - 3600 * hours < at <= time_s for at in asked[station]) < 0.75 * hours for hours in (8, 24))
+            for station, time_s, _, level in state["marks"]
+            if level != "old"
+        ]
+        return 2 * sum(lacking) > len(lacking)
