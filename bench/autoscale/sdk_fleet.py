@@ -21,7 +21,7 @@ from cluster.client.streams import SubscriptionGroup
 
 DEVICES_EACH = 20
 """A publisher is a gateway, with the window and the queue of this many devices."""
-CLIENT_FILTERS = 20_000
+CLIENT_FILTERS = 28_000
 """The most filters of one subscriber. With more subscribers, the cluster could grow while the filters are opened."""
 CALM_S = 3
 """The pause after opening the filters, in which the worker's measured load falls again."""
