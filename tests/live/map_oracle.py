@@ -73,7 +73,8 @@ class MapOracle:
         # While most stations lack the mean that the limit applies to, the map shows their last readings without it.
         limit = float(state["limit"].removeprefix("≤")) if state["limit"] else None
         assert limit is not None or self._may_lack_means(state), state
-        hours = int((re.findall(r"mean of (\d+) hours", state["summary"]) or [1])[0])
+        mean = re.search(r"mean of (\d+) hours", state["summary"])
+        hours = int(mean[1]) if mean and limit is not None else 1
         for station, time_s, text, level in state["marks"]:
             assert time_s in asked[station], (station, state)
             window = [value for at, value in asked[station].items() if time_s - 3600 * hours < at <= time_s]
