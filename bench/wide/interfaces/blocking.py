@@ -102,10 +102,10 @@ async def group(trial: Trial) -> None:
 
 async def with_paho(trial: Trial, count: int, burst: int, qos: int) -> None:
     """paho publishes bursts of JSON payloads, and reads each burst."""
-    sent, events = readings(trial.rng, trial.count(count)), queue.SimpleQueue[bytes | bytearray]()
+    sent, events = readings(trial.rng, trial.count(count)), queue.SimpleQueue[bytes]()
     client = paho.Client(CallbackAPIVersion.VERSION2)
     client.on_subscribe = lambda *_: events.put(b"")
-    client.on_message = lambda _client, _data, message: events.put(message.payload)
+    client.on_message = lambda _client, _data, message: events.put(bytes(message.payload))
     client.connect(LOOPBACK, trial.server.mqtt_port)
     client.loop_start()
     trial.cleanup.callback(client.loop_stop)
