@@ -69,7 +69,7 @@ class LoopThread:
 
     @property
     def is_running(self) -> bool:
-        """Whether the event loop runs in this process."""
+        """Whether the event loop is running. This is False once it is stopping, and in a forked child."""
         return not self._stopping and os.getpid() == self._pid
 
     @property

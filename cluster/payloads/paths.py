@@ -43,7 +43,7 @@ class PathSet:
                 prefix = "".join(f"{level}." for level in levels[:first])
                 keys[prefix].update(".".join(levels[first:end]) for end in range(first + 1, len(levels) + 1))
         self._keys = {prefix: frozenset(following) for prefix, following in keys.items()}
-        """For each start of a path, such as `a.` of `a.b.c`, the keys that can continue it: `b` and `b.c`."""
+        """The keys that may follow each prefix of a path. For `a.b.c`, the prefix `a.` has `b` and `b.c`."""
 
     def values(
         self, levels: Mapping[str, str], document: Any, found: dict[str, Value], own: Any = None

@@ -50,7 +50,7 @@ def plain_arrivals(state: OutboxState, source: Source, route: Route) -> list[Rea
 
 
 def split_inherited(state: OutboxState, source: Source, route: Route) -> tuple[list[Reading], Sequence[Arrival]]:
-    """Return the readings for the next numbers of an inherited reservation, and the source's remaining arrivals.
+    """Return the readings that keep the sequence numbers reserved before a restart, and the remaining arrivals.
 
     Reduces `state.reserved` to what the reservation still covers after the source's mark.
     """

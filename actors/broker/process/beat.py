@@ -8,8 +8,9 @@ MARGIN_S = 0.002
 
 
 def until_next(period_s: float) -> float:
-    """Return the time until the next multiple of a period on the monotonic clock that is half a period away or more.
+    """Return the seconds until the next poll, which is at least half a period away.
 
+    Polls run at multiples of `period_s` on the monotonic clock.
     A file counts as completely written when two polls find it unchanged, so a late poll must not be repeated at once.
     """
     return period_s - math.remainder(time.monotonic(), period_s) + MARGIN_S if period_s else 0

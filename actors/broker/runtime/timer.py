@@ -47,7 +47,7 @@ class Timer:
         self.ticked_ms = monotonic_ms()
         self.is_asleep = False
         self._sleeps_until_ms = self.ticked_ms
-        """The end of the sleep since the latest Tick, which is planned or has come early. No later time is a sleep."""
+        """When the latest sleep ends, or when input ended it. Any delay of a Tick beyond this time is a stall."""
 
     @property
     def has_started(self) -> bool:

@@ -1,4 +1,4 @@
-"""The command line, and the start of a broker. A command's CPU time counts as the client's."""
+"""Times commands and the start of a broker. A command's CPU time is reported as the client's CPU time."""
 
 import asyncio
 import contextlib
@@ -46,7 +46,7 @@ async def command(trial: Trial, line: str, prints: str = "") -> None:
 
 
 async def python(trial: Trial, program: str) -> None:
-    """Python runs a program of one line."""
+    """Time `python -c` with a one-line program."""
     await _timed(trial, ["-c", program])
 
 

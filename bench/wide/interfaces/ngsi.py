@@ -17,7 +17,7 @@ from bench.wide.setups import edge_with_http
 
 BATCH_PATH = "/v2/op/update?options=keyValues"
 SPACING_DEGREES = 0.01
-"""The entities lie on a grid with this spacing, which is over 800 m."""
+"""The distance between neighbouring entities, which is over 800 m."""
 
 
 def ngsi(name: str) -> Setup:

@@ -218,7 +218,8 @@ class SubscriptionIntake:
     def _serve_retained(self, session: Session, initial: Initial) -> None:
         """Start the search for a confirmed subscription's retained messages, unless there are none at all."""
         subscriptions, number, searches = session.subscriptions, initial.number, self._retained.searches
-        # A durable session has reserved queue positions, and a rule waits for the end. The search takes care of both.
+        # Durable sessions and rules need the search even if it finds nothing. A durable session has reserved queue
+        # positions for the retained messages, and a rule waits until the search has ended.
         is_plain = session.durable is None and number not in session.rule_subscriptions and session.greeting is None
         if not (fast_paths.ENABLED and is_plain and searches.finds_nothing and not session.outbox.queued):
             session.search_retained(initial, searches)

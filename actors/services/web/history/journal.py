@@ -74,7 +74,7 @@ class Journal:
         self._taken: set[tuple[Table, int]] = set()  # the owners that have nothing left to merge
 
     def has_capacity(self, size: int) -> bool:
-        """Return whether a batch of `size` values should be appended. Otherwise it is time for a merge."""
+        """Return whether `size` more values fit. If not, the caller merges the journal into the sorted tables."""
         batches, values = self._execute("select count(*), total(size) from batch").fetchone()
         last_ids = (self._execute(f"select max(id) from {one}").fetchone()[0] for one in ("series", "timeline"))
         searches = batches * sum(filter(None, last_ids))
